@@ -2,7 +2,7 @@
 //!
 //! Input → output: `agents.txt`, a snapshot made from installed packages (`make agents`) → the entries that are missing
 //! in an [`AgentCatalogue`]. Each agent has one line with its package and suggested time-outs, followed by one line for
-//! each parameter. `write` makes this format.
+//! each parameter. [`format_snapshot`] writes this format.
 //!
 //! Invariants: metadata of installed agents takes precedence over the snapshot. If neither has agents of a provider,
 //! nothing is known about them.
@@ -10,6 +10,7 @@
 //! Deliberately absent: descriptions of optional parameters, defaults, and support for reloading. The spec of a cluster
 //! uses only metadata that its nodes have.
 
+use crate::check::agents::agent_family;
 use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,17 +19,12 @@ const SNAPSHOT: &str = include_str!("agents.txt");
 /// Adds agents from the snapshot: the names of all agents of providers that have nothing installed here, and the
 /// metadata of the agents in `names` that are not installed here.
 pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
-    let families: BTreeSet<String> = catalogue
-        .installed
-        .iter()
-        .filter_map(|name| crate::check::agents::agent_family(name))
-        .map(str::to_owned)
-        .collect();
+    let families: BTreeSet<String> =
+        catalogue.installed.iter().filter_map(|name| agent_family(name)).map(str::to_owned).collect();
     for agent in parse_snapshot(SNAPSHOT) {
         let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
         let is_referenced = names.contains(agent.name);
-        let family_is_installed =
-            crate::check::agents::agent_family(agent.name).is_some_and(|family| families.contains(family));
+        let family_is_installed = agent_family(agent.name).is_some_and(|family| families.contains(family));
         if is_installed || (family_is_installed && !is_referenced) {
             continue;
         }
@@ -53,11 +49,14 @@ pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> St
          #  PARAMETER FLAGS KIND DESCRIPTION: `!` must be given, `u` is unique; i integer, b boolean, s seconds, a|b one of\n",
     );
     for (name, (package, metadata)) in agents {
-        let format_timeout = |(action, meta): (&String, &ActionMeta)| {
-            let timeout = meta.timeout.filter(|_| SNAPSHOT_ACTIONS.contains(&action.as_str()))?;
-            Some(format!("{action}={}", duration::format(timeout)))
-        };
-        let timeouts: Vec<String> = metadata.actions.iter().filter_map(format_timeout).collect();
+        let mut timeouts = Vec::new();
+        for (action, meta) in &metadata.actions {
+            if SNAPSHOT_ACTIONS.contains(&action.as_str())
+                && let Some(timeout) = meta.timeout
+            {
+                timeouts.push(format!("{action}={}", duration::format(timeout)));
+            }
+        }
         text += &format!("{name}; {package}{}{}\n", if timeouts.is_empty() { "" } else { "; " }, timeouts.join(" "));
         for (name, meta) in &metadata.parameters {
             let flags = [(meta.must_be_set(), '!'), (meta.unique, 'u')];
@@ -105,7 +104,10 @@ fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
             }
             let parameters = &after[..parameters_len];
             rest = &after[parameters_len..];
-            let mut parts = line.split("; ").take_while(|_| !line.starts_with('#'));
+            if line.starts_with('#') {
+                continue;
+            }
+            let mut parts = line.split("; ");
             if let (Some(name), Some(package)) = (parts.next(), parts.next()) {
                 return Some(BundledAgent { name, package, timeouts: parts.next().unwrap_or_default(), parameters });
             }
@@ -116,33 +118,6 @@ fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
 
 impl BundledAgent<'_> {
     fn to_metadata(&self) -> AgentMetadata {
-        let parse_action = |entry: &str| {
-            let (name, timeout) = entry.split_once('=')?;
-            let meta = ActionMeta { timeout: duration::parse(timeout).ok(), interval: None };
-            Some((name.to_owned(), meta))
-        };
-        let parse_parameter = |line: &str| {
-            let mut columns = line.trim_start().splitn(4, ' ');
-            let (name, flags, kind) = (columns.next()?, columns.next()?, columns.next()?);
-            let kind = match kind {
-                "i" => ParameterKind::Integer,
-                "b" => ParameterKind::Boolean,
-                "s" => ParameterKind::Seconds,
-                _ if kind.contains('|') => {
-                    let choices = kind.split('|').filter(|choice| !choice.is_empty());
-                    ParameterKind::Choice(choices.map(|choice| choice.replace(ESCAPED_SPACE, " ")).collect())
-                }
-                _ => ParameterKind::Text,
-            };
-            let meta = ParameterMeta {
-                required: flags.contains('!'),
-                unique: flags.contains('u'),
-                kind,
-                shortdesc: columns.next().unwrap_or_default().to_owned(),
-                ..ParameterMeta::default()
-            };
-            Some((name.to_owned(), meta))
-        };
         AgentMetadata {
             name: self.name.to_owned(),
             actions: self.timeouts.split(' ').filter_map(parse_action).collect(),
@@ -150,6 +125,38 @@ impl BundledAgent<'_> {
             ..AgentMetadata::default()
         }
     }
+}
+
+/// Reads `ACTION=TIME-OUT`.
+fn parse_action(entry: &str) -> Option<(String, ActionMeta)> {
+    let (name, timeout) = entry.split_once('=')?;
+    let meta = ActionMeta { timeout: duration::parse(timeout).ok(), interval: None };
+    Some((name.to_owned(), meta))
+}
+
+/// Reads `PARAMETER FLAGS KIND DESCRIPTION`.
+fn parse_parameter(line: &str) -> Option<(String, ParameterMeta)> {
+    let mut columns = line.trim_start().splitn(4, ' ');
+    let name = columns.next()?;
+    let flags = columns.next()?;
+    let kind = match columns.next()? {
+        "i" => ParameterKind::Integer,
+        "b" => ParameterKind::Boolean,
+        "s" => ParameterKind::Seconds,
+        choices if choices.contains('|') => {
+            let choices = choices.split('|').filter(|choice| !choice.is_empty());
+            ParameterKind::Choice(choices.map(|choice| choice.replace(ESCAPED_SPACE, " ")).collect())
+        }
+        _ => ParameterKind::Text,
+    };
+    let meta = ParameterMeta {
+        required: flags.contains('!'),
+        unique: flags.contains('u'),
+        kind,
+        shortdesc: columns.next().unwrap_or_default().to_owned(),
+        ..ParameterMeta::default()
+    };
+    Some((name.to_owned(), meta))
 }
 
 #[cfg(test)]

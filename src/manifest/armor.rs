@@ -114,26 +114,29 @@ fn dearmor(text: &str) -> Result<Vec<u8>, ArmorError> {
 /// The first word of every stanza. None: this is no valid header, or no payload follows.
 fn parse_header(bytes: &[u8]) -> Option<Vec<String>> {
     let mut rest = bytes;
-    let mut next_line = || {
-        let end = rest.iter().position(|byte| *byte == b'\n')?;
-        let (line, after) = rest.split_at(end);
-        rest = &after[1..];
-        std::str::from_utf8(line).ok()
-    };
-    if next_line()? != AGE_VERSION_LINE {
+
+    if take_line(&mut rest)? != AGE_VERSION_LINE {
         return None;
     }
     let mut kinds = Vec::new();
     loop {
-        let text = next_line()?;
+        let text = take_line(&mut rest)?;
         if let Some(mac) = text.strip_prefix("--- ") {
             STANDARD_NO_PAD.decode(mac).ok()?;
             return (!kinds.is_empty() && rest.len() >= MIN_PAYLOAD_BYTES).then_some(kinds);
         }
         kinds.push(text.strip_prefix("-> ")?.split(' ').next()?.to_owned());
         // The body of a stanza ends with the first line that is shorter than a full line.
-        while next_line()?.len() == ARMOR_LINE_LENGTH {}
+        while take_line(&mut rest)?.len() == ARMOR_LINE_LENGTH {}
     }
+}
+
+/// Removes the first line from the bytes, and returns it without its line feed.
+fn take_line<'a>(bytes: &mut &'a [u8]) -> Option<&'a str> {
+    let end = bytes.iter().position(|byte| *byte == b'\n')?;
+    let (line, after) = bytes.split_at(end);
+    *bytes = &after[1..];
+    std::str::from_utf8(line).ok()
 }
 
 #[cfg(test)]

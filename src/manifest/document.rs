@@ -5,16 +5,15 @@
 //!
 //! Invariant: a malformed document still keeps its name, so that references to it are not reported as wrong.
 
-use super::findings::Code;
-use super::findings::FindingReport;
+use super::findings::{Code, FindingReport, did_you_mean};
 use super::schema::json_schema::{API_VERSION, ManifestSchemas};
 use super::schema::raw::{self, RawMetadata};
 use super::schema::structure;
-use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
-use hafen_model::Kind;
-use hafen_model::text::suggest;
+use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
+use hafen_model::{FencingPolicy, Kind};
 use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 /// One manifest.
 pub(super) struct Doc {
@@ -59,7 +58,7 @@ impl Doc {
     }
 
     pub fn name_span(&self) -> SourceSpan {
-        self.root.get_path(&["metadata", "name"]).map_or_else(|| self.root.head_span(), YamlNode::head_span)
+        self.root.name_span()
     }
 }
 
@@ -127,6 +126,22 @@ impl DocumentTree {
         scenarios: Scenario(RawScenario),
     }
 
+    /// The first well-formed Cluster document.
+    pub fn cluster(&self) -> Option<&raw::RawCluster> {
+        self.clusters().next().map(|(_, cluster)| cluster)
+    }
+
+    /// Whether resources may run on every node unless a constraint forbids it.
+    pub fn is_symmetric(&self) -> bool {
+        self.cluster().and_then(|cluster| cluster.symmetric).unwrap_or(true)
+    }
+
+    /// How long one fencing attempt may take.
+    pub fn fencing_timeout(&self) -> Duration {
+        let timeout = self.cluster().and_then(|cluster| cluster.fencing.as_ref()?.timeout);
+        timeout.map_or(FencingPolicy::DEFAULT.timeout, |time| time.0)
+    }
+
     /// The document with this kind and name. Resources, groups and clones share one name space, so each of these kinds
     /// finds all of them.
     pub fn find(&self, kind: Kind, name: &str) -> Option<&Doc> {
@@ -174,19 +189,18 @@ fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingRepo
     let index = tree.docs.len();
     // Several Clusters are an error by themselves, even if their names differ.
     match names.get(&doc.name) {
-        _ if doc.name.is_empty() => {}
-        None => {
-            names.insert(doc.name.clone(), index);
-        }
-        Some(first) if doc.kind != Kind::Cluster => {
+        Some(_) if doc.kind == Kind::Cluster => {}
+        Some(first) => {
             let first = &tree.docs[*first];
-            let span = first.name_span();
             let article = if first.kind == doc.kind { "another" } else { "a" };
-            let location = report.format_location(first.file, span);
+            let location = report.format_location(first.file, first.name_span());
             let message = format!("the name `{}` is taken by {article} {} at {location}", doc.name, first.kind);
             report.add(Code::DuplicateName, doc.file, doc.name_span(), message, Some("rename one of them".into()));
         }
-        Some(_) => {}
+        None if doc.name.is_empty() => {}
+        None => {
+            names.insert(doc.name.clone(), index);
+        }
     }
     tree.docs.push(doc);
 }
@@ -199,7 +213,7 @@ fn read_document(
     report: &mut FindingReport,
 ) -> Option<Doc> {
     let root = document.root;
-    if !matches!(root.value, YamlValue::Map(_)) {
+    if !root.is_map() {
         if !document.has_errors {
             let help = "write `apiVersion`, `kind`, `metadata` and `spec`".to_owned();
             report.add(Code::NotADocument, file, root.head_span(), "this document is not a map", Some(help));
@@ -207,7 +221,7 @@ fn read_document(
         return None;
     }
     let kind = check_header(file, &root, document.has_errors, report)?;
-    let name = root.get_path(&["metadata", "name"]).and_then(YamlNode::as_str).unwrap_or_default().to_owned();
+    let name = root.name().unwrap_or_default().to_owned();
     let mut doc = Doc { file, root, kind, name, labels: BTreeMap::new(), spec: None };
     // Do not check a document that a syntax error cut short. Its missing fields may follow after the error.
     let is_valid = !document.is_truncated && structure::check(schemas, schemas.for_kind(kind), file, &doc.root, report);
@@ -219,42 +233,40 @@ fn read_document(
 
 /// Reads apiVersion and kind. The document is checked against a schema only if both are known.
 pub(super) fn check_header(file: usize, root: &YamlNode, has_errors: bool, report: &mut FindingReport) -> Option<Kind> {
-    let string_field = |key: &str| root.get(key).and_then(YamlNode::as_str);
-    let field_span = |key: &str| root.get(key).map_or_else(|| root.head_span(), YamlNode::head_span);
-    let kind = string_field("kind").and_then(|text| Kind::ALL.into_iter().find(|kind| kind.as_str() == text));
-    let version = string_field("apiVersion");
-    let is_known_version = version == Some(API_VERSION);
+    let is_known_version = root.str_at(&["apiVersion"]) == Some(API_VERSION);
     // A syntax error can hide these fields, and it is already reported. So do not report them as missing.
-    let is_hidden_by_error = |key: &str| has_errors && root.get(key).is_none();
-    if !is_known_version && !is_hidden_by_error("apiVersion") {
-        let help = Some(format!("write `apiVersion: {API_VERSION}`"));
-        match root.get("apiVersion") {
-            None => {
-                report.add(Code::MissingField, file, root.head_span(), "`apiVersion` is missing in this document", help)
-            }
-            Some(_) => {
-                let message = format!("unknown apiVersion `{}`", version.unwrap_or("(not a string)"));
-                report.add(Code::UnknownApiVersion, file, field_span("apiVersion"), message, help);
-            }
-        }
+    if !is_known_version && (!has_errors || root.get("apiVersion").is_some()) {
+        report_api_version(file, root, report);
     }
-    if kind.is_none() && !is_hidden_by_error("kind") {
-        let kind_names = Kind::ALL.map(Kind::as_str);
-        let choices = kind_names.join(", ");
-        match root.get("kind") {
-            None => {
-                let help = Some(format!("the kinds are {choices}"));
-                report.add(Code::MissingField, file, root.head_span(), "`kind` is missing in this document", help);
-            }
-            Some(node) => {
-                let text = node.as_str().unwrap_or("(not a string)");
-                let help = suggest::closest_match(text, kind_names)
-                    .map_or_else(|| format!("the kinds are {choices}"), |nearest| format!("did you mean `{nearest}`?"));
-                report.add(Code::UnknownKind, file, field_span("kind"), format!("unknown kind `{text}`"), Some(help));
-            }
-        }
+    let kind = root.kind();
+    if kind.is_none() && (!has_errors || root.get("kind").is_some()) {
+        report_kind(file, root, report);
     }
-    kind.filter(|_| is_known_version)
+    if is_known_version { kind } else { None }
+}
+
+/// Reports a missing or unknown `apiVersion`.
+fn report_api_version(file: usize, root: &YamlNode, report: &mut FindingReport) {
+    let help = Some(format!("write `apiVersion: {API_VERSION}`"));
+    let Some(node) = root.get("apiVersion") else {
+        report.add(Code::MissingField, file, root.head_span(), "`apiVersion` is missing in this document", help);
+        return;
+    };
+    let message = format!("unknown apiVersion `{}`", node.as_str().unwrap_or("(not a string)"));
+    report.add(Code::UnknownApiVersion, file, node.head_span(), message, help);
+}
+
+/// Reports a missing or unknown `kind`.
+fn report_kind(file: usize, root: &YamlNode, report: &mut FindingReport) {
+    let kind_names = Kind::ALL.map(Kind::as_str);
+    let all_kinds = format!("the kinds are {}", kind_names.join(", "));
+    let Some(node) = root.get("kind") else {
+        report.add(Code::MissingField, file, root.head_span(), "`kind` is missing in this document", Some(all_kinds));
+        return;
+    };
+    let text = node.as_str().unwrap_or("(not a string)");
+    let help = did_you_mean(text, kind_names).unwrap_or(all_kinds);
+    report.add(Code::UnknownKind, file, node.head_span(), format!("unknown kind `{text}`"), Some(help));
 }
 
 fn deserialize(doc: &mut Doc, report: &mut FindingReport) {

@@ -1,17 +1,17 @@
 //! One document of a file, to be edited as text or value by value. All bytes that were not edited stay.
 
-use super::findings::FindingReport;
+use super::SourceFile;
 use super::yaml::tree::{self, YamlNode, YamlValue};
-use super::{Purpose, SourceFile};
 use std::ops::Range;
 
+/// One document, with the text of its file before and after it.
 pub struct DocumentExcerpt<'a> {
     before: &'a str,
     pub text: &'a str,
     after: &'a str,
 }
 
-/// A value below `spec` that stands on one line.
+/// A value below `spec` that is written on one line.
 pub struct EditableField {
     /// Such as `params.ip`.
     pub name: String,
@@ -23,15 +23,17 @@ impl<'a> DocumentExcerpt<'a> {
     /// The document around a line. Without a line, or beyond the end: the whole file.
     pub fn at_line(file: &'a str, line: Option<u32>) -> Self {
         let line = line.filter(|line| *line as usize <= file.lines().count());
-        let (mut start, mut end) = (0, 0);
+        let mut start = 0;
+        let mut end = 0;
         for (text, number) in file.split_inclusive('\n').zip(1..) {
             let is_separator =
                 text.strip_prefix("---").is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace));
-            match line.filter(|_| is_separator) {
-                Some(line) if number > line => break,
-                Some(_) if text.trim_end() == "---" => start = end + text.len(),
-                Some(_) => start = end,
-                None => {}
+            if is_separator && let Some(line) = line {
+                if number > line {
+                    break;
+                }
+                // A separator with more text after it is a part of the document.
+                start = if text.trim_end() == "---" { end + text.len() } else { end };
             }
             end += text.len();
         }
@@ -48,29 +50,31 @@ impl<'a> DocumentExcerpt<'a> {
         let lines_with_endings: Vec<&str> = self.text.split_inclusive('\n').collect();
         let default_ending =
             if lines_with_endings.first().is_some_and(|line| line.ends_with("\r\n")) { "\r\n" } else { "\n" };
-        let (old_lines, new_lines): (Vec<&str>, Vec<&str>) =
-            (self.text.lines().collect(), edited_text.lines().collect());
+        let old_lines: Vec<&str> = self.text.lines().collect();
+        let new_lines: Vec<&str> = edited_text.lines().collect();
         let mut line_endings = vec![default_ending; new_lines.len()];
         for diff_op in similar::capture_diff_slices(similar::Algorithm::Myers, &old_lines, &new_lines) {
-            for (old_index, new_index) in diff_op
-                .old_range()
-                .zip(diff_op.new_range())
-                .filter(|(old_index, _)| lines_with_endings[*old_index].ends_with('\n'))
-            {
-                line_endings[new_index] = &lines_with_endings[old_index][old_lines[old_index].len()..];
+            for (old_index, new_index) in diff_op.old_range().zip(diff_op.new_range()) {
+                let old_line = lines_with_endings[old_index];
+                if old_line.ends_with('\n') {
+                    line_endings[new_index] = &old_line[old_lines[old_index].len()..];
+                }
             }
         }
-        if let Some(last) = line_endings.last_mut().filter(|_| self.after.is_empty() && !edited_text.ends_with('\n')) {
+        if self.after.is_empty()
+            && !edited_text.ends_with('\n')
+            && let Some(last) = line_endings.last_mut()
+        {
             *last = "";
         }
         let lines = new_lines.into_iter().zip(line_endings).flat_map(|(line, ending)| [line, ending]);
         [self.before].into_iter().chain(lines).chain([self.after]).collect()
     }
 
-    /// In the order of the text.
+    /// The values that can be edited, in the order of the text.
     pub fn fields(&self) -> Vec<EditableField> {
         let file = SourceFile { path: String::new(), bytes: self.text.into() };
-        let documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[&file]));
+        let documents = tree::parse_ignoring_errors(&file);
         let line_starts: Vec<usize> =
             [0].into_iter().chain(self.text.match_indices('\n').map(|(offset, _)| offset + 1)).collect();
         let mut stack: Vec<(String, &YamlNode)> =
@@ -121,20 +125,20 @@ impl<'a> DocumentExcerpt<'a> {
             let is_plain_safe = value.contains(char::is_alphanumeric)
                 && !value.ends_with(':')
                 && value.chars().all(|c| c.is_alphanumeric() || "_./:=+-".contains(c));
-            text.replace_range(
-                field.byte_range,
-                &if is_plain_safe && old_text == field.value { value.to_owned() } else { quote_like(value, old_text) },
-            );
+            let new_text =
+                if is_plain_safe && old_text == field.value { value.to_owned() } else { quote_like(value, old_text) };
+            text.replace_range(field.byte_range, &new_text);
         }
         [self.before, &text, self.after].concat()
     }
 }
 
+/// Quotes a value, with single quotes if the original text has them and the value allows it.
 fn quote_like(value: &str, original: &str) -> String {
-    match original.starts_with('\'') && !value.contains(char::is_control) {
-        true => format!("'{}'", value.replace('\'', "''")),
-        false => serde_json::Value::from(value).to_string(),
+    if original.starts_with('\'') && !value.contains(char::is_control) {
+        return format!("'{}'", value.replace('\'', "''"));
     }
+    serde_json::Value::from(value).to_string()
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 //! The steps: `yaml` reads a file and records the place of every value → `overlay` combines bases, patches and
 //! variables, if there are any → `document` finds the kind of each document, while `schema` checks the fields and
 //! `findings` reads which findings the files waive → `check` checks names, constraints, nodes, fencing and agents →
-//! `resolve` fills in the defaults → `check::templates` renders the files of services.
+//! `resolve` fills in the defaults → `check::file_sets` renders the files of services.
 //!
 //! Invariants: there is a spec if and only if no finding is an error. The order of the files does not change the
 //! result. No input causes a panic, and every size is limited.
@@ -22,6 +22,7 @@ mod check;
 mod document;
 pub mod excerpt;
 mod findings;
+mod generated;
 mod guests;
 mod listing;
 mod overlay;
@@ -53,7 +54,7 @@ pub use templates::with_templates;
 use findings::FindingReport;
 use hafen_model::git::files::SkippedFile;
 use hafen_model::scenario::Scenario;
-use hafen_model::{AgentCatalogue, Diagnostic, ResourceId, Spec, text};
+use hafen_model::{AgentCatalogue, AgentRef, Diagnostic, ResourceId, Spec, text};
 use resolve::topology::ResourceTopology;
 use std::collections::{BTreeMap, BTreeSet};
 use yaml::tree::{YamlDocument, YamlNode};
@@ -127,12 +128,12 @@ pub fn load_for(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalog
     load_and_check(purpose, files, &[], catalogue)
 }
 
-/// Like [`load`], with findings about what the reader passed over.
+/// Like [`load`], with findings about the files that the reader skipped.
 pub fn load_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> Loaded {
     load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
 }
 
-/// The findings about what a reader passed over, for commands that do not check manifests.
+/// The findings about the files that a reader skipped, for commands that do not check manifests.
 pub fn skipped_file_diagnostics(skipped: &[SkippedFile]) -> Vec<Diagnostic> {
     let mut report = FindingReport::new(Purpose::Run, &[]);
     report.add_skipped_files(skipped);
@@ -155,14 +156,7 @@ fn load_and_check(
     let tree = document::read_documents(documents, &mut report);
     if !resolve::constraints::check_pair_limits(&tree, &mut report) {
         let (diagnostics, waived) = report.finish();
-        return Loaded {
-            spec: None,
-            scenarios: Vec::new(),
-            diagnostics,
-            waived,
-            signers: Vec::new(),
-            survive_waivers: BTreeMap::new(),
-        };
+        return Loaded { diagnostics, waived, ..Loaded::default() };
     }
     check::references::check(&tree, &mut report);
     let topology = ResourceTopology::from_tree(&tree);
@@ -192,7 +186,9 @@ fn load_and_check(
     let survive_waivers =
         spec.as_ref().map(|spec| collect_survive_waivers(&tree, spec, &mut report)).unwrap_or_default();
     report.report_unused_waivers(!(catalogue.installed.is_empty() && catalogue.bundled.is_empty()));
-    let spec = spec.filter(|_| !report.has_errors());
+    if report.has_errors() {
+        spec = None;
+    }
     let scenarios = if spec.is_some() { scenarios::resolve_scenarios(&tree, &files) } else { Vec::new() };
     let signers = check::signatures::signers_files(&tree, &files);
     let (diagnostics, waived) = report.finish();
@@ -225,13 +221,17 @@ pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
     let documents = parse_files(&files, &mut report);
     let documents = assemble_documents(&files, documents, &mut report);
     let agents = documents.iter().filter_map(|(_, document)| document.root.get_path(&["spec", "agent"]));
-    let has_metadata = |name: &&str| match name.parse() {
-        Ok(hafen_model::AgentRef::Ocf { .. }) => true,
-        Ok(hafen_model::AgentRef::Systemd { .. } | hafen_model::AgentRef::Foreign { .. }) => false,
-        // The names become programs to run, so a name must not lead to another folder.
+    agents.filter_map(YamlNode::as_str).filter(|name| has_metadata(name)).map(str::to_owned).collect()
+}
+
+/// Whether an agent is a program that prints its metadata.
+fn has_metadata(name: &str) -> bool {
+    match name.parse() {
+        Ok(AgentRef::Ocf { .. }) => true,
+        Ok(AgentRef::Systemd { .. } | AgentRef::Foreign { .. }) => false,
+        // The names become programs to run, so a name must not lead to another directory.
         Err(_) => name.starts_with("fence_") && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)),
-    };
-    agents.filter_map(YamlNode::as_str).filter(has_metadata).map(str::to_owned).collect()
+    }
 }
 
 /// The documents of one cluster, with overlays applied and addresses and guests expanded.
@@ -255,9 +255,10 @@ fn sorted_by_path(files: &[SourceFile]) -> Vec<&SourceFile> {
 fn parse_files(files: &[&SourceFile], report: &mut FindingReport) -> Vec<(usize, YamlDocument)> {
     let mut documents = Vec::new();
     for (file_index, file) in files.iter().enumerate().filter(|(_, file)| !templates::is_template(file, files.len())) {
-        let file_documents = match sops::is_sops_file(file) {
-            true => sops_manifest::parse_encrypted_manifest(file_index, file, report),
-            false => yaml::tree::parse(file_index, &file.bytes, report),
+        let file_documents = if sops::is_sops_file(file) {
+            sops_manifest::parse_encrypted_manifest(file_index, file, report)
+        } else {
+            yaml::tree::parse(file_index, &file.bytes, report)
         };
         documents.extend(file_documents.into_iter().map(|document| (file_index, document)));
     }

@@ -6,7 +6,7 @@
 //! Deliberately absent: checks. Documents without a kind or a name are left out; `load` reports them.
 
 use super::findings::FindingReport;
-use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
+use super::yaml::tree::{YamlDocument, YamlNode, YamlValue};
 use super::{Purpose, SourceFile, armor, overlay, parse_files, sops, sorted_by_path, templates};
 use crate::check::secret_refs;
 use hafen_model::secrets::encrypted_placeholder;
@@ -31,32 +31,31 @@ pub fn listing(files: &[SourceFile]) -> ManifestListing {
 
 fn list_document(files: &[&SourceFile], file: usize, document: &YamlDocument) -> Option<(Kind, String, ListedObject)> {
     let root = &document.root;
-    let kind = root.get("kind").and_then(YamlNode::as_str)?;
-    let kind = Kind::ALL.into_iter().find(|candidate| candidate.as_str() == kind)?;
+    let kind = root.kind()?;
     let name_node = root.get_path(&["metadata", "name"])?;
     let name = name_node.as_str()?.to_owned();
     let mut lister = FieldLister { files, file, fields: BTreeMap::new() };
-    for entry in map_entries(root.get("spec")) {
+    for entry in root.entries_at(&["spec"]) {
         lister.add_field(&join_field_path("", &entry.key.text), &entry.key.text, &entry.value);
     }
-    for entry in map_entries(root.get("metadata")).iter().filter(|entry| entry.key.text != "name") {
+    for entry in root.entries_at(&["metadata"]).iter().filter(|entry| entry.key.text != "name") {
         lister.add_field(&join_field_path("metadata", &entry.key.text), &entry.key.text, &entry.value);
     }
-    let location = origin_of(files, file, name_node.span);
+    let location = name_node.span.origin(files, file);
     Some((kind, name, ListedObject { at: location, fields: lister.fields }))
 }
 
 /// Adds a field with the digest of each template and what it includes, so that a change of these shows.
 fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize, root: &YamlNode) {
-    for entry in map_entries(root.get_path(&["spec", "files"])) {
+    for entry in root.entries_at(&["spec", "files"]) {
         let mut pending = templates::templates_of_entry(files, file, &entry.value);
-        let (mut visited, mut combined_text) = (Vec::new(), String::new());
+        let mut visited = Vec::new();
+        let mut combined_text = String::new();
         while let Some(path) = pending.pop() {
-            let Some(file_index) =
-                templates::file_index_of(files, &path).filter(|file_index| !visited.contains(file_index))
-            else {
+            let Some(file_index) = templates::file_index_of(files, &path) else { continue };
+            if visited.contains(&file_index) {
                 continue;
-            };
+            }
             let text = files[file_index].text().unwrap_or_default();
             pending.extend(hafen_files::included_paths(&path, &text));
             combined_text += &text;
@@ -71,11 +70,6 @@ fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize,
             );
         }
     }
-}
-
-/// A place in a file that is not a manifest.
-fn origin_in_file(file: &SourceFile, span: SourceSpan) -> Origin {
-    Origin { file: file.path.clone(), line: span.line, column: span.column }
 }
 
 /// Replaces encrypted values by their short digest, which changes if the value changes. Values of SOPS files are in no
@@ -98,32 +92,23 @@ fn redact_secrets(object: &mut ListedObject, files: &[&SourceFile]) {
         if let Some((SopsValue { text: SopsText::Sealed(text), .. }, span)) =
             values.find(|(value, _)| value.key == key.value)
         {
-            let (value, location) = (encrypted_placeholder(&Digest::of(text.as_bytes())), origin_in_file(file, *span));
+            let value = encrypted_placeholder(&Digest::of(text.as_bytes()));
+            let location = Origin { file: file.path.clone(), line: span.line, column: span.column };
             let field = ListedField { value, name: "value".to_owned(), at: location };
             object.fields.insert(format!("{secret}.sops.value"), field);
         }
     }
 }
 
-pub(super) fn map_entries(node: Option<&YamlNode>) -> &[super::yaml::tree::YamlEntry] {
-    match node.map(|node| &node.value) {
-        Some(YamlValue::Map(entries)) => entries,
-        Some(YamlValue::List(_) | YamlValue::Scalar(_)) | None => &[],
-    }
-}
-
+/// Appends a key to the path of a field, as `a.b` or as `a["b.c"]`.
 pub(super) fn join_field_path(path: &str, key: &str) -> String {
-    let is_plain_key = !key.is_empty() && !key.contains(['.', '[', ']', '"', ' ']);
-    match (path, is_plain_key) {
-        ("", true) => key.to_owned(),
-        (path, true) => format!("{path}.{key}"),
-        (path, false) => format!("{path}[{key:?}]"),
+    if key.is_empty() || key.contains(['.', '[', ']', '"', ' ']) {
+        format!("{path}[{key:?}]")
+    } else if path.is_empty() {
+        key.to_owned()
+    } else {
+        format!("{path}.{key}")
     }
-}
-
-pub(super) fn origin_of(files: &[&SourceFile], file: usize, span: SourceSpan) -> Origin {
-    let file = files.get(span.file_or(file)).map_or(String::new(), |file| file.path.clone());
-    Origin { file, line: span.line, column: span.column }
 }
 
 struct FieldLister<'a> {
@@ -147,7 +132,7 @@ impl FieldLister<'_> {
                 }
             }
             YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => {
-                let location = origin_of(self.files, self.file, node.head_span());
+                let location = node.head_span().origin(self.files, self.file);
                 let field = ListedField { value: format_inline(node), name: name.to_owned(), at: location };
                 self.fields.insert(path.to_owned(), field);
             }

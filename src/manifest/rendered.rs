@@ -7,11 +7,11 @@
 //! documents (`load`).
 
 use super::findings::FindingReport;
-use super::listing::{self, is_scalar_or_scalar_list, join_field_path, map_entries};
+use super::listing::{is_scalar_or_scalar_list, join_field_path};
 use super::overlay::ProvenanceKind;
 use super::schema::structure::to_json;
 use super::yaml::scalar::{ResolvedScalar, yaml11_meaning};
-use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlScalar, YamlValue};
+use super::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use super::{Purpose, SourceFile, parse_files, sorted_by_path};
 use hafen_model::{Diagnostic, Origin, duration, text};
 use serde::Serialize;
@@ -97,13 +97,15 @@ pub fn render_manifests(files: &[SourceFile]) -> RenderedManifests {
     let mut report = FindingReport::new(Purpose::Plan, &files);
     let documents = parse_files(&files, &mut report);
     let mut documents = super::assemble_documents(&files, documents, &mut report);
-    documents.iter_mut().for_each(|(file, document)| root_template_paths(&files, *file, &mut document.root));
+    for (file, document) in &mut documents {
+        root_template_paths(&files, *file, &mut document.root);
+    }
     let documents =
         documents.iter().map(|(file, document)| render_document(&files, &report, *file, document)).collect();
     RenderedManifests { documents, diagnostics: report.finish().0 }
 }
 
-/// A printed document lies in no folder, so the path of a template begins at the root of the manifests.
+/// A printed document is in no directory, so this makes the paths of templates relative to the root of the manifests.
 fn root_template_paths(files: &[&SourceFile], file: usize, root: &mut YamlNode) {
     let Some(YamlValue::Map(entries)) = root.get_path_mut(&["spec", "files"]).map(|files_node| &mut files_node.value)
     else {
@@ -124,13 +126,13 @@ fn render_document(
     document: &YamlDocument,
 ) -> RenderedDocument {
     let root = &document.root;
-    let name_span = root.get_path(&["metadata", "name"]).unwrap_or(root).head_span();
+
     let mut writer = YamlWriter { files, report, file, lines: Vec::new() };
     match &root.value {
         YamlValue::Map(fields) if !fields.is_empty() => writer.write_map(root, 0, "", ""),
         YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => writer.write_line(String::new(), root, ""),
     }
-    RenderedDocument { origin: listing::origin_of(files, file, name_span), value: to_json(root), lines: writer.lines }
+    RenderedDocument { origin: root.name_span().origin(files, file), value: to_json(root), lines: writer.lines }
 }
 
 struct YamlWriter<'a, 'r> {
@@ -141,12 +143,13 @@ struct YamlWriter<'a, 'r> {
 }
 
 impl YamlWriter<'_, '_> {
-    /// `first` replaces the indentation of the first key. The recursion is limited by the largest depth of a tree.
+    /// `first_prefix` replaces the indentation of the first key. The recursion is limited by the largest depth of a
+    /// tree.
     fn write_map(&mut self, node: &YamlNode, depth: usize, first_prefix: &str, path: &str) {
-        for (index, entry) in map_entries(Some(node)).iter().enumerate() {
+        for (index, entry) in node.entries().iter().enumerate() {
             let indent = "  ".repeat(depth);
             let prefix = if index == 0 && !first_prefix.is_empty() { first_prefix } else { &indent };
-            let key = format!("{prefix}{}:", format_scalar(&YamlScalar { is_plain: false, ..entry.key.clone() }));
+            let key = format!("{prefix}{}:", format_key(entry));
             let path = join_field_path(path, &entry.key.text);
             match &entry.value.value {
                 YamlValue::Map(fields) if !fields.is_empty() => {
@@ -166,7 +169,8 @@ impl YamlWriter<'_, '_> {
 
     fn write_list(&mut self, items: &[YamlNode], depth: usize, path: &str) {
         for (index, item) in items.iter().enumerate() {
-            let (path, dash) = (format!("{path}[{index}]"), format!("{}- ", "  ".repeat(depth)));
+            let path = format!("{path}[{index}]");
+            let dash = format!("{}- ", "  ".repeat(depth));
             match &item.value {
                 YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &dash, &path),
                 // A list inside a list that `is_inline` does not accept. It is written in brackets all the same.
@@ -199,33 +203,40 @@ impl YamlWriter<'_, '_> {
     }
 
     fn field_origin(&self, span: SourceSpan) -> FieldOrigin {
-        let origin = listing::origin_of(self.files, self.file, span);
-        let format_location =
-            |location: &(usize, SourceSpan)| listing::origin_of(self.files, location.0, location.1).to_string();
-        let (source, variables, related) = match self.report.provenance(span) {
-            None if self.report.is_base_file(span.file_or(self.file)) => (FieldSource::Base, Vec::new(), Vec::new()),
-            None => (FieldSource::Own, Vec::new(), Vec::new()),
-            Some(provenance) => match &provenance.kind {
-                ProvenanceKind::Variable { name, is_default } => {
-                    let source = if *is_default { FieldSource::Default } else { FieldSource::Variable };
-                    (source, vec![name.clone()], vec![format_location(&provenance.used_at)])
-                }
-                ProvenanceKind::Text { variables, .. } => (
-                    FieldSource::Text,
-                    variables.iter().map(|(name, _)| name.clone()).collect(),
-                    variables.iter().map(|(_, location)| format_location(location)).collect(),
-                ),
-                ProvenanceKind::Patch { .. } => (FieldSource::Patch, Vec::new(), Vec::new()),
-            },
+        let Origin { file, line, column } = span.origin(self.files, self.file);
+        let mut origin =
+            FieldOrigin { from: FieldSource::Own, file, line, column, variables: Vec::new(), related: Vec::new() };
+        let Some(provenance) = self.report.provenance(span) else {
+            if self.report.is_base_file(span.file_or(self.file)) {
+                origin.from = FieldSource::Base;
+            }
+            return origin;
         };
-        FieldOrigin { from: source, file: origin.file, line: origin.line, column: origin.column, variables, related }
+        match &provenance.kind {
+            ProvenanceKind::Variable { name, is_default } => {
+                let (file, span) = provenance.used_at;
+                origin.from = if *is_default { FieldSource::Default } else { FieldSource::Variable };
+                origin.variables.push(name.clone());
+                origin.related.push(span.origin(self.files, file).to_string());
+            }
+            ProvenanceKind::Text { variables, .. } => {
+                origin.from = FieldSource::Text;
+                for (name, (file, span)) in variables {
+                    origin.variables.push(name.clone());
+                    origin.related.push(span.origin(self.files, *file).to_string());
+                }
+            }
+            ProvenanceKind::Patch { .. } => origin.from = FieldSource::Patch,
+        }
+        origin
     }
 }
 
 impl std::fmt::Display for FieldOrigin {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}:{}", self.file, self.line, self.column)?;
-        let (variables, related) = (self.variables.join(", "), self.related.join(", "));
+        let variables = self.variables.join(", ");
+        let related = self.related.join(", ");
         match self.from {
             FieldSource::Own | FieldSource::Base => Ok(()),
             FieldSource::Patch => write!(f, " patch"),
@@ -249,17 +260,16 @@ fn format_inline(node: &YamlNode) -> String {
         YamlValue::Scalar(value) => format_scalar(value),
         YamlValue::List(items) => format!("[{}]", items.iter().map(format_inline).collect::<Vec<_>>().join(", ")),
         YamlValue::Map(fields) => {
-            let format_entry = |format_entry: &super::yaml::tree::YamlEntry| {
-                format!(
-                    "{}: {}",
-                    format_scalar(&YamlScalar { is_plain: false, ..format_entry.key.clone() }),
-                    format_inline(&format_entry.value)
-                )
-            };
-            let fields: Vec<String> = fields.iter().map(format_entry).collect();
+            let fields: Vec<String> =
+                fields.iter().map(|entry| format!("{}: {}", format_key(entry), format_inline(&entry.value))).collect();
             if fields.is_empty() { "{}".to_owned() } else { format!("{{ {} }}", fields.join(", ")) }
         }
     }
+}
+
+/// Writes a key so that it reads as a string.
+fn format_key(entry: &YamlEntry) -> String {
+    format_scalar(&YamlScalar { is_plain: false, ..entry.key.clone() })
 }
 
 /// Writes a single value, with quotes if YAML could read it as another type.

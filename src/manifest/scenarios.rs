@@ -7,34 +7,28 @@ use super::SourceFile;
 use super::document::DocumentTree;
 use super::schema::raw::{FailingOperation, RawExpectation, RawName, RawScenarioStep};
 use hafen_model::scenario::{FailedOperation, Scenario, ScenarioExpectation, ScenarioFault};
-use hafen_model::{NodeId, OpName, Origin, ResourceId};
+use hafen_model::{NodeId, OpName, ResourceId};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) fn resolve_scenarios(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<Scenario> {
-    let to_scenario = |(doc, raw): (&super::document::Doc, &super::schema::raw::RawScenario)| {
-        let span = doc.name_span();
-        let file = files.get(span.file_or(doc.file)).map_or(String::new(), |file| file.path.clone());
-        Scenario {
+    let mut scenarios = Vec::new();
+    for (doc, raw) in tree.scenarios() {
+        scenarios.push(Scenario {
             name: doc.name.clone(),
-            origin: Origin { file, line: span.line, column: span.column },
+            origin: doc.name_span().origin(files, doc.file),
             steps: raw.steps.iter().map(step_faults).collect(),
             expect: resolve_expectation(&raw.expect),
-        }
-    };
-    tree.scenarios().map(to_scenario).collect()
+        });
+    }
+    scenarios
 }
 
 fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
-    let name_faults = |name_faults: &Option<Vec<RawName>>, to_fault: fn(&str) -> ScenarioFault| -> Vec<ScenarioFault> {
-        name_faults.iter().flatten().map(|name| to_fault(&name.0)).collect()
-    };
-    let link_faults = |link_faults: &Option<Vec<u32>>, to_fault: fn(usize) -> ScenarioFault| -> Vec<ScenarioFault> {
-        link_faults.iter().flatten().map(|link| to_fault(*link as usize)).collect()
-    };
-    let mut faults = name_faults(&raw.device_up, |name| ScenarioFault::DeviceUp(name.into()));
-    faults.extend(name_faults(&raw.device_down, |name| ScenarioFault::DeviceDown(name.into())));
-    faults.extend(link_faults(&raw.link_up, ScenarioFault::LinkUp));
-    faults.extend(link_faults(&raw.link_down, ScenarioFault::LinkDown));
+    let mut faults = Vec::new();
+    faults.extend(ids(&raw.device_up).map(ScenarioFault::DeviceUp));
+    faults.extend(ids(&raw.device_down).map(ScenarioFault::DeviceDown));
+    faults.extend(raw.link_up.iter().flatten().map(|link| ScenarioFault::LinkUp(*link as usize)));
+    faults.extend(raw.link_down.iter().flatten().map(|link| ScenarioFault::LinkDown(*link as usize)));
     for (node, attributes) in raw.attributes.iter().flatten() {
         faults.extend(attributes.iter().map(|(name, value)| ScenarioFault::Attribute {
             node: NodeId::new(node.as_str()),
@@ -42,8 +36,8 @@ fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
             value: value.0.clone(),
         }));
     }
-    faults.extend(name_faults(&raw.node_up, |name| ScenarioFault::NodeUp(name.into())));
-    faults.extend(name_faults(&raw.node_down, |name| ScenarioFault::NodeDown(name.into())));
+    faults.extend(ids(&raw.node_up).map(ScenarioFault::NodeUp));
+    faults.extend(ids(&raw.node_down).map(ScenarioFault::NodeDown));
     faults.extend(raw.fail.iter().flatten().map(|failing| {
         ScenarioFault::Fail(FailedOperation {
             resource: ResourceId::new(failing.resource.0.as_str()),
@@ -61,15 +55,6 @@ fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
 }
 
 fn resolve_expectation(raw: &RawExpectation) -> ScenarioExpectation {
-    let node_ids =
-        |names: &[RawName]| -> BTreeSet<NodeId> { names.iter().map(|name| NodeId::new(name.0.as_str())).collect() };
-    let placements = |placements: &Option<BTreeMap<String, Vec<RawName>>>| {
-        placements
-            .iter()
-            .flatten()
-            .map(|(name, node_names)| (ResourceId::new(name.as_str()), node_ids(node_names)))
-            .collect()
-    };
     ScenarioExpectation {
         placed: placements(&raw.placed),
         promoted: placements(&raw.promoted),
@@ -80,4 +65,17 @@ fn resolve_expectation(raw: &RawExpectation) -> ScenarioExpectation {
         fenced: raw.fenced.as_ref().map(|names| node_ids(names)),
         quorum: raw.quorum,
     }
+}
+
+/// The names in an optional list, as identifiers.
+fn ids<Id: From<String>>(names: &Option<Vec<RawName>>) -> impl Iterator<Item = Id> {
+    names.iter().flatten().map(|name| name.0.clone().into())
+}
+
+fn node_ids(names: &[RawName]) -> BTreeSet<NodeId> {
+    names.iter().map(|name| NodeId::new(name.0.as_str())).collect()
+}
+
+fn placements(raw: &Option<BTreeMap<String, Vec<RawName>>>) -> BTreeMap<ResourceId, BTreeSet<NodeId>> {
+    raw.iter().flatten().map(|(resource, nodes)| (ResourceId::new(resource.as_str()), node_ids(nodes))).collect()
 }

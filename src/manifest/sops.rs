@@ -8,11 +8,10 @@
 //!
 //! Deliberately absent: decryption; keys of other kinds than age; several documents in one file.
 
-use super::findings::FindingReport;
+use super::SourceFile;
 use super::yaml::json;
 use super::yaml::scalar::ResolvedScalar;
 use super::yaml::tree::{self, SourceSpan, YamlNode, YamlValue};
-use super::{Purpose, SourceFile};
 use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 
 /// The largest SOPS file. The spec contains the whole file for each value that is used, so that a node can check the
@@ -116,8 +115,7 @@ fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {
             .map_err(|error| SopsError::InvalidJson { parser_message: error.to_string() });
     }
     // Discard findings about the YAML: SOPS leaves some values in clear text, and their style does not matter.
-    let files = [file];
-    let mut documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &files));
+    let mut documents = tree::parse_ignoring_errors(file);
     if documents.len() > 1 {
         return Err(SopsError::SeveralDocuments);
     }

@@ -3,10 +3,10 @@
 //! Input → output: a SOPS file → its documents, if it is a manifest. Each encrypted value in `params` becomes a secret
 //! that refers to this file. Any other encrypted value is an error, because manifests are checked without keys.
 
+use crate::SourceFile;
 use crate::findings::{Code, FindingReport};
 use crate::sops::ENCRYPTED_PREFIX;
 use crate::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
-use crate::{Purpose, SourceFile};
 
 pub(super) fn parse_encrypted_manifest(
     file_index: usize,
@@ -14,7 +14,7 @@ pub(super) fn parse_encrypted_manifest(
     report: &mut FindingReport,
 ) -> Vec<YamlDocument> {
     // The style of a file of values does not matter, so its findings are dropped.
-    let unchecked_documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[file]));
+    let unchecked_documents = tree::parse_ignoring_errors(file);
     if !unchecked_documents.iter().any(|document| is_manifest(&document.root)) {
         return Vec::new();
     }
@@ -41,28 +41,29 @@ pub(super) fn parse_encrypted_manifest(
 
 /// SOPS leaves keys readable. A Secret of Kubernetes, which people use as a file of values, has no `spec`.
 fn is_manifest(root: &YamlNode) -> bool {
-    let is_hafen_version = |version: &str| {
-        version.starts_with("hafen/") || (version.starts_with(ENCRYPTED_PREFIX) && root.get("spec").is_some())
-    };
-    root.get("apiVersion").and_then(YamlNode::as_str).is_some_and(is_hafen_version)
+    let Some(version) = root.str_at(&["apiVersion"]) else { return false };
+    version.starts_with("hafen/") || (version.starts_with(ENCRYPTED_PREFIX) && root.get("spec").is_some())
 }
 
+/// Moves the encrypted values of `params` to `secrets`.
 fn params_to_secrets(spec: &mut Vec<YamlEntry>, file_name: &str) {
     let Some(params) = map_entries_mut(spec, "params") else { return };
-    let to_secret = |YamlEntry { key, key_span, .. }: YamlEntry| {
-        let text_entry = |name, text_entry| {
-            new_entry(name, key_span, YamlValue::Scalar(YamlScalar { text: text_entry, is_plain: false }))
-        };
-        let sops_fields =
-            vec![text_entry("file", file_name.to_owned()), text_entry("key", format!("spec.params.{}", key.text))];
-        new_entry(&key.text, key_span, YamlValue::Map(vec![new_entry("sops", key_span, YamlValue::Map(sops_fields))]))
-    };
-    let secrets: Vec<YamlEntry> = params.extract_if(.., |param| is_encrypted(&param.value)).map(to_secret).collect();
-    match (map_entries_mut(spec, "secrets"), secrets.first().map(|first| first.key_span)) {
-        (Some(existing), _) => existing.extend(secrets),
-        (None, Some(span)) => spec.push(new_entry("secrets", span, YamlValue::Map(secrets))),
-        (None, None) => {}
+    let encrypted_params = params.extract_if(.., |param| is_encrypted(&param.value));
+    let secrets: Vec<YamlEntry> = encrypted_params.map(|param| secret_entry(&param, file_name)).collect();
+    if let Some(existing) = map_entries_mut(spec, "secrets") {
+        existing.extend(secrets);
+    } else if let Some(first) = secrets.first() {
+        spec.push(new_entry("secrets", first.key_span, YamlValue::Map(secrets)));
     }
+}
+
+/// The entry `NAME: { sops: { file: …, key: … } }` that refers to an encrypted parameter.
+fn secret_entry(param: &YamlEntry, file_name: &str) -> YamlEntry {
+    let span = param.key_span;
+    let file = YamlScalar { text: file_name.to_owned(), is_plain: false };
+    let key = YamlScalar { text: format!("spec.params.{}", param.key.text), is_plain: false };
+    let fields = vec![new_entry("file", span, YamlValue::Scalar(file)), new_entry("key", span, YamlValue::Scalar(key))];
+    new_entry(&param.key.text, span, YamlValue::Map(vec![new_entry("sops", span, YamlValue::Map(fields))]))
 }
 
 fn new_entry(key: &str, span: SourceSpan, value: YamlValue) -> YamlEntry {

@@ -1,7 +1,6 @@
 //! Which files are templates, and which templates the manifests name.
 
 use super::findings::FindingReport;
-use super::listing::map_entries;
 use super::yaml::tree::YamlNode;
 use super::{Purpose, SourceFile, assemble_documents, parse_files, sorted_by_path};
 use hafen_files::{MAX_TOTAL_TEMPLATE_BYTES, included_paths, resolve_relative_path};
@@ -9,15 +8,18 @@ use hafen_model::Digest;
 use hafen_model::git::files::{SNIFF_BYTES, begins_like_manifest, is_manifest};
 use std::collections::BTreeSet;
 
-/// Adds the templates that these manifests name, and those that the templates include. `read` returns None if a path is
-/// no plain file of the repository, and may stop reading one byte past `MAX_TEMPLATE_BYTES`.
+/// Adds the templates that these manifests name, and those that the templates include. `read_file` returns None if a
+/// path is no plain file of the repository, and may stop reading one byte past `MAX_TEMPLATE_BYTES`.
 pub fn with_templates<E>(
     mut files: Vec<SourceFile>,
     mut read_file: impl FnMut(&str) -> Result<Option<Vec<u8>>, E>,
 ) -> Result<Vec<SourceFile>, E> {
-    let (mut pending, mut total_bytes) = (referenced_templates(&files), 0);
+    let mut pending = referenced_templates(&files);
+    let mut total_bytes = 0;
     let mut requested: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
-    while let Some(path) = pending.pop().filter(|_| total_bytes <= MAX_TOTAL_TEMPLATE_BYTES) {
+    while total_bytes <= MAX_TOTAL_TEMPLATE_BYTES
+        && let Some(path) = pending.pop()
+    {
         if !is_manifest(path.as_bytes())
             && requested.insert(path.clone())
             && let Some(content) = read_file(&path)?
@@ -42,7 +44,7 @@ fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
     let documents = assemble_documents(&files, parse_files(&files, &mut report), &mut report);
     let mut paths = Vec::new();
     for (file, document) in &documents {
-        for entry in map_entries(document.root.get_path(&["spec", "files"])) {
+        for entry in document.root.entries_at(&["spec", "files"]) {
             paths.extend(templates_of_entry(&files, *file, &entry.value));
         }
     }
@@ -64,14 +66,14 @@ pub(super) fn template_source<'a>(
     file: usize,
     entry: &'a YamlNode,
 ) -> Option<(String, Option<&'a str>)> {
-    // A patch names templates relative to its own file.
-    let file_path_of = |value: &YamlNode| files.get(value.span.file_or(file)).map(|file| file.path.as_str());
-    if let Some(path) = entry.get("template") {
-        return Some((resolve_relative_path(file_path_of(path)?, path.as_str()?)?, None));
-    }
-    let value = entry.get("text")?;
+    let value = entry.get("template").or(entry.get("text"))?;
     let text = value.as_str()?;
-    Some((format!("{}#{:.16}", file_path_of(value)?, Digest::of(text.as_bytes()).to_string()), Some(text)))
+    // A patch names templates relative to its own file.
+    let manifest_path = &files.get(value.span.file_or(file))?.path;
+    if entry.get("template").is_some() {
+        return Some((resolve_relative_path(manifest_path, text)?, None));
+    }
+    Some((format!("{manifest_path}#{:.16}", Digest::of(text.as_bytes()).to_string()), Some(text)))
 }
 
 /// Whether one of several files is a template. A single file is a manifest whatever its name is.
@@ -81,7 +83,7 @@ pub(super) fn is_template(file: &SourceFile, file_count: usize) -> bool {
         && !begins_like_manifest(&file.bytes[..file.bytes.len().min(SNIFF_BYTES)])
 }
 
-/// The position of a file among files that are in order.
+/// The position of a file among files that are sorted by path.
 pub(super) fn file_index_of(files: &[&SourceFile], path: &str) -> Option<usize> {
     files.binary_search_by(|file| file.path.as_str().cmp(path)).ok()
 }

@@ -10,11 +10,12 @@ pub fn source_tree(files: Vec<SourceFile>) -> SourceTree {
     let mut tree = SourceTree::default();
     for file in files {
         let Ok::<_, Infallible>(kind) = classify_file(file.path.as_bytes(), |_| Ok(file.bytes.clone()));
-        let skipped = |path: &str, reason| SkippedFile { path: path.to_owned(), reason };
-        match (file.path.split_once(" -> "), kind) {
-            (Some((path, _)), _) => tree.skipped.push(skipped(path, FileSkipReason::Symlink)),
-            (None, FileKind::MisnamedManifest) => tree.skipped.push(skipped(&file.path, FileSkipReason::WrongName)),
-            (None, FileKind::Manifest | FileKind::Other) => tree.files.push(file),
+        if let Some((path, _)) = file.path.split_once(" -> ") {
+            tree.skipped.push(SkippedFile { path: path.to_owned(), reason: FileSkipReason::Symlink });
+        } else if kind == FileKind::MisnamedManifest {
+            tree.skipped.push(SkippedFile { path: file.path, reason: FileSkipReason::WrongName });
+        } else {
+            tree.files.push(file);
         }
     }
     tree

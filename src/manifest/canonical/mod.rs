@@ -13,7 +13,7 @@
 //! ([`FormatFileError::WouldChangeContent`]).
 
 use super::findings::FindingReport;
-use super::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue};
+use super::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue, is_document_start};
 use super::{Purpose, SourceFile};
 use hafen_model::{Diagnostic, Severity};
 
@@ -71,9 +71,8 @@ fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
             a.len() == b.len() && a.iter().zip(b).all(|(a, b)| has_same_content(a, b))
         }
         (YamlValue::Map(a), YamlValue::Map(b)) => {
-            let is_same_entry =
-                |(a, b): (&YamlEntry, &YamlEntry)| a.key.text == b.key.text && has_same_content(&a.value, &b.value);
-            a.len() == b.len() && a.iter().zip(b).all(is_same_entry)
+            a.len() == b.len()
+                && a.iter().zip(b).all(|(a, b)| a.key.text == b.key.text && has_same_content(&a.value, &b.value))
         }
         (YamlValue::Scalar(_) | YamlValue::List(_) | YamlValue::Map(_), _) => false,
     }
@@ -82,8 +81,7 @@ fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
 /// The lines without any space, comments included. Lines with only `---` are left out, because their number is checked
 /// with the documents.
 fn lines_without_space(text: &str) -> impl Iterator<Item = String> {
-    let strip_whitespace = |line: &str| line.chars().filter(|c| !c.is_whitespace()).collect::<String>();
-    text.lines().map(strip_whitespace).filter(|line| !line.is_empty() && line != "---")
+    text.lines().map(|line| line.replace(char::is_whitespace, "")).filter(|line| !line.is_empty() && line != "---")
 }
 
 /// How a line changes.
@@ -92,14 +90,14 @@ enum LinePlan {
     /// The line contains no part of a value: it is empty, a comment or a `---`.
     NoValue,
     /// A key, an item or a value begins on this line. `indent`: the new indentation; `dashes`: the number of dashes;
-    /// `content`: the current column of the text after the dashes.
+    /// `content_column`: the current column of the text after the dashes.
     ValueStart { indent: usize, dashes: usize, content_column: usize },
     /// A later line of a list or map in brackets. It moves by this number of columns.
     FlowContinuation { shift: isize },
     /// A later line of a plain or quoted text. It moves by this number of columns.
     TextContinuation { shift: isize },
-    /// A line of a block text (`|` or `>`). It moves by `by` columns. `old`: the current indentation of the text;
-    /// `held`: the new indentation of the key or dash that the text belongs to.
+    /// A line of a block text (`|` or `>`). It moves by `shift` columns. `old_indent`: the current indentation of the
+    /// text; `parent_indent`: the new indentation of the key or dash that the text belongs to.
     BlockScalar { shift: isize, old_indent: usize, parent_indent: usize },
 }
 
@@ -137,6 +135,37 @@ fn is_blank(line: &[char]) -> bool {
 
 fn leading_whitespace(line: &[char]) -> usize {
     line.iter().take_while(|c| matches!(c, ' ' | '\t')).count()
+}
+
+fn leading_spaces(line: &[char]) -> usize {
+    line.iter().take_while(|c| **c == ' ').count()
+}
+
+/// Whether this column is the first of its line or follows a space.
+fn begins_word(line: &[char], column: usize) -> bool {
+    column == 0 || line[column - 1].is_whitespace()
+}
+
+fn without_comment(line: &[char]) -> &[char] {
+    let comment_start = (0..line.len()).find(|column| line[*column] == '#' && begins_word(line, *column));
+    &line[..comment_start.unwrap_or(line.len())]
+}
+
+/// Whether this column has the dash of the list item that begins after `line`. Between the two there may be anchors,
+/// tags, and the `|` or `>` of a block text.
+fn is_item_dash(line: &[char], column: usize) -> bool {
+    if line[column] != '-' || !begins_word(line, column) {
+        return false;
+    }
+    let rest: String = line[column + 1..].iter().collect();
+    rest.split_whitespace().all(|word| word.starts_with(['&', '!', '|', '>']))
+}
+
+/// Removes the empty lines at the end, but keeps at least `protected_len` lines.
+fn drop_trailing_blanks(output: &mut Vec<String>, protected_len: usize) {
+    while output.len() > protected_len && output.last().is_some_and(String::is_empty) {
+        output.pop();
+    }
 }
 
 impl YamlFormatter {
@@ -232,28 +261,18 @@ impl YamlFormatter {
         let mut end_column = column.min(self.line(line).len());
         loop {
             let before = &self.line(line)[..end_column];
-            let is_comment_start =
-                |index: &usize| before[*index] == '#' && (*index == 0 || before[*index - 1].is_whitespace());
-            let before = &before[..(0..before.len()).find(is_comment_start).unwrap_or(before.len())];
-            if before.iter().any(|c| !c.is_whitespace()) {
-                // Between the dash and the item there may be anchors, tags, and the `|` or `>` of a block text.
-                let is_only_properties = |rest: &[char]| {
-                    let rest: String = rest.iter().collect();
-                    rest.split_whitespace().all(|word| word.starts_with(['&', '!', '|', '>']))
-                };
-                let follows_space = |index: usize| index == 0 || before[index - 1].is_whitespace();
-                let is_dash = |index: &usize| {
-                    before[*index] == '-' && follows_space(*index) && is_only_properties(&before[*index + 1..])
-                };
-                return (0..before.len()).rev().find(is_dash).map(|index| (line, index));
+            let before = without_comment(before);
+            if !is_blank(before) {
+                let dash_column = (0..before.len()).rev().find(|column| is_item_dash(before, *column))?;
+                return Some((line, dash_column));
             }
             line = line.checked_sub(1)?;
             end_column = self.line(line).len();
         }
     }
 
-    /// Plans the lines of the value after a key or a dash. `held`: the current column of that key or dash; `indent`:
-    /// its new column.
+    /// Plans the lines of the value after a key or a dash. `parent_column`: the current column of that key or dash;
+    /// `indent`: its new column.
     fn plan_value(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
         let column = self.skip_properties(line, from);
         if matches!(self.line(line).get(column), Some('|' | '>')) {
@@ -301,7 +320,7 @@ impl YamlFormatter {
             self.line(header_line)[column + 1..].iter().take_while(|c| !c.is_whitespace()).copied().collect();
         let explicit_indent =
             indicators.iter().find_map(|c| c.to_digit(10)).map(|explicit_indent| explicit_indent as usize);
-        let leading_spaces = |line: &[char]| line.iter().take_while(|c| **c == ' ').count();
+
         let first_text_line = (header_line + 1..self.lines.len()).find(|line| !is_blank(self.line(*line)));
         let old_indent = match (explicit_indent, first_text_line) {
             (Some(explicit_indent), _) => parent_column + explicit_indent,
@@ -312,12 +331,18 @@ impl YamlFormatter {
             Some(_) => indent as isize - parent_column as isize,
             None => (indent + INDENT_WIDTH) as isize - old_indent as isize,
         };
-        let is_in_block = |line: &usize| is_blank(self.line(*line)) || (leading_spaces(self.line(*line)) >= old_indent);
+
         if explicit_indent.is_none() && old_indent <= parent_column {
             // The next line is not indented deeper, so the block text is empty.
             return;
         }
-        let mut lines: Vec<usize> = (header_line + 1..self.lines.len()).take_while(is_in_block).collect();
+        let mut lines = Vec::new();
+        for (index, line) in self.lines.iter().enumerate().skip(header_line + 1) {
+            if !is_blank(line) && leading_spaces(line) < old_indent {
+                break;
+            }
+            lines.push(index);
+        }
         if !indicators.contains(&'+') {
             // Blank lines at the end are not part of the text, unless they are longer than its indentation: then the
             // extra spaces are text.
@@ -335,12 +360,8 @@ impl YamlFormatter {
         // The length of the output at the end of the last text. Empty lines before this point can be a part of a text,
         // so they must stay.
         let mut protected_len = 0;
-        let drop_trailing_blanks = |output: &mut Vec<String>, protected_len: usize| {
-            while output.len() > protected_len && output.last().is_some_and(String::is_empty) {
-                output.pop();
-            }
-        };
-        let (above, below) = self.nearest_value_lines();
+        let above = self.nearest_value_lines(0..self.lines.len());
+        let below = self.nearest_value_lines((0..self.lines.len()).rev());
         for (line_index, line) in self.lines.iter().enumerate() {
             match self.plans[line_index] {
                 LinePlan::BlockScalar { shift, old_indent, .. } => {
@@ -357,9 +378,7 @@ impl YamlFormatter {
                 }
                 _ if is_blank(line) => {
                     let follows_text = protected_len > 0 && output.len() == protected_len;
-                    if follows_text
-                        || output.last().is_some_and(|last| !last.is_empty() && !is_document_separator(last))
-                    {
+                    if follows_text || output.last().is_some_and(|last| !last.is_empty() && !is_document_start(last)) {
                         output.push(String::new());
                     }
                 }
@@ -378,7 +397,7 @@ impl YamlFormatter {
                             " ".repeat(self.comment_indent(line_index, above[line_index], below[line_index])),
                             text.trim_start()
                         ));
-                    } else if is_document_separator(text) {
+                    } else if is_document_start(text) {
                         drop_trailing_blanks(&mut output, protected_len);
                         let is_redundant = text == "---" && output.last().is_none_or(|last| last == "---");
                         if !is_redundant {
@@ -412,30 +431,30 @@ impl YamlFormatter {
         text
     }
 
-    /// For each line, the nearest line above it and the nearest line below it that contain a part of a value. Both are
-    /// in the same document.
-    fn nearest_value_lines(&self) -> (Vec<Option<usize>>, Vec<Option<usize>>) {
-        let value_line_at = |line: usize| match self.plans[line] {
-            LinePlan::NoValue => {
-                let text: String = self.lines[line].iter().collect();
-                // Do not look beyond a `---`.
-                if is_document_separator(&text) { Some(None) } else { None }
+    /// For each line, the nearest line before it in this order that contains a part of a value and is in the same
+    /// document.
+    fn nearest_value_lines(&self, order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
+        let mut nearest = vec![None; self.lines.len()];
+        let mut last_value_line = None;
+        for line in order {
+            nearest[line] = last_value_line;
+            if self.plans[line] != LinePlan::NoValue {
+                last_value_line = Some(line);
+            } else if self.is_document_boundary(line) {
+                last_value_line = None;
             }
-            LinePlan::ValueStart { .. }
-            | LinePlan::FlowContinuation { .. }
-            | LinePlan::TextContinuation { .. }
-            | LinePlan::BlockScalar { .. } => Some(Some(line)),
-        };
-        let scan = |lines: &mut dyn Iterator<Item = usize>| {
-            let mut nearest = vec![None; self.lines.len()];
-            let mut last = None;
-            for line in lines {
-                nearest[line] = last;
-                last = value_line_at(line).unwrap_or(last);
-            }
-            nearest
-        };
-        (scan(&mut (0..self.lines.len())), scan(&mut (0..self.lines.len()).rev()))
+        }
+        nearest
+    }
+
+    fn is_document_boundary(&self, line: usize) -> bool {
+        self.plans[line] == LinePlan::NoValue && is_document_start(&self.lines[line].iter().collect::<String>())
+    }
+
+    /// The current and the new indentation of a line on which a key, an item or a value begins.
+    fn old_and_new_indent(&self, line: usize) -> Option<(usize, usize)> {
+        let LinePlan::ValueStart { indent, .. } = self.plans[line] else { return None };
+        Some((leading_whitespace(&self.lines[line]), indent))
     }
 
     /// The new indentation of a comment that is alone on its line. `above` and `below` are the nearest lines that
@@ -445,15 +464,10 @@ impl YamlFormatter {
         /// time for hostile files.
         const MAX_LOOKBACK_LINES: usize = 10_000;
         let column = leading_whitespace(&self.lines[line_index]);
-        let old_and_new_indent = |line: usize| match self.plans[line] {
-            LinePlan::ValueStart { indent, .. } => Some((leading_whitespace(&self.lines[line]), indent)),
-            LinePlan::NoValue
-            | LinePlan::FlowContinuation { .. }
-            | LinePlan::TextContinuation { .. }
-            | LinePlan::BlockScalar { .. } => None,
-        };
-        let line_below = below.and_then(old_and_new_indent);
-        if let Some((_, indent)) = line_below.filter(|(old_indent, _)| *old_indent == column) {
+        let line_below = below.and_then(|line| self.old_and_new_indent(line));
+        if let Some((old_indent, indent)) = line_below
+            && old_indent == column
+        {
             return indent;
         }
         let max_indent = match above.map(|line| self.plans[line]) {
@@ -467,15 +481,12 @@ impl YamlFormatter {
             )
             | None => usize::MAX,
         };
-        let is_document_boundary = |line: &usize| {
-            self.plans[*line] == LinePlan::NoValue
-                && is_document_separator(&self.lines[*line].iter().collect::<String>())
-        };
+
         let lines = above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
         let enclosing_line = lines
             .rev()
-            .take_while(|line| !is_document_boundary(line))
-            .filter_map(old_and_new_indent)
+            .take_while(|line| !self.is_document_boundary(*line))
+            .filter_map(|line| self.old_and_new_indent(line))
             .find(|(old_indent, _)| *old_indent <= column);
         match (enclosing_line, line_below) {
             (Some((old_indent, indent)), _) => {
@@ -487,13 +498,8 @@ impl YamlFormatter {
     }
 }
 
-/// Whether the line is a `---` between documents, possibly with more text after it.
-fn is_document_separator(line: &str) -> bool {
-    line.strip_prefix("---").is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t']))
-}
-
 fn shift_line(line: &[char], shift: isize) -> String {
-    let old_indent = line.iter().take_while(|c| **c == ' ').count();
+    let old_indent = leading_spaces(line);
     let new_indent = old_indent.saturating_add_signed(shift);
     " ".repeat(new_indent).chars().chain(line[old_indent..].iter().copied()).collect()
 }

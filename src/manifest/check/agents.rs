@@ -32,13 +32,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
             check_resource_params(doc, resource, metadata, catalogue, report);
             let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
             let is_migratable = settings.first_set(|level| level.migratable).unwrap_or(false);
-            check_timeouts(
-                doc,
-                &settings,
-                (resource, topology.is_promotable(&doc.name), is_migratable),
-                metadata,
-                report,
-            );
+            let operations = operations_in_use(topology.is_promotable(&doc.name), is_migratable);
+            check_timeouts(doc, resource, &settings, &operations, metadata, report);
             if is_migratable {
                 check_migration(doc, &resource.agent, metadata, report);
             }
@@ -111,8 +106,12 @@ impl AgentLookup<'_> {
             suggest::closest_match(name, family_agents.iter().copied())
                 .map(|nearest| format!("did you mean `{family}{nearest}`?"))
         });
-        let package = catalogue.bundled.iter().find(|(other, _)| other.starts_with(family)).map(|(_, package)| package);
-        let (code, message) = match package.filter(|_| !is_family_installed) {
+        let missing_package = if is_family_installed {
+            None
+        } else {
+            catalogue.bundled.iter().find(|(other, _)| other.starts_with(family)).map(|(_, package)| package)
+        };
+        let (code, message) = match missing_package {
             // The snapshot has one version of the package, and other versions can have more agents. So this is a
             // warning, unless the name looks like a typing mistake.
             Some(package) if suggestion.is_none() => {
@@ -130,15 +129,8 @@ impl AgentLookup<'_> {
     }
 }
 
-/// Reports time-outs, written or default, that are shorter than the agent's metadata suggests.
-fn check_timeouts(
-    doc: &Doc,
-    settings: &SettingsChain<'_>,
-    (resource, is_promotable, is_migratable): (&RawResource, bool, bool),
-    metadata: &AgentMetadata,
-    report: &mut FindingReport,
-) {
-    // Each operation with its name in the agent's metadata.
+/// The operations that hafen runs for a resource, each with its name in the agent's metadata.
+fn operations_in_use(is_promotable: bool, is_migratable: bool) -> Vec<(OpName, &'static str)> {
     let mut operations = vec![(OpName::Start, "start"), (OpName::Stop, "stop"), (OpName::Monitor, "monitor")];
     if is_promotable {
         operations.extend([(OpName::Promote, "promote"), (OpName::Demote, "demote")]);
@@ -146,8 +138,20 @@ fn check_timeouts(
     if is_migratable {
         operations.extend([(OpName::MigrateTo, "migrate_to"), (OpName::MigrateFrom, "migrate_from")]);
     }
+    operations
+}
+
+/// Reports time-outs, written or default, that are shorter than the agent's metadata suggests.
+fn check_timeouts(
+    doc: &Doc,
+    resource: &RawResource,
+    settings: &SettingsChain<'_>,
+    operations: &[(OpName, &str)],
+    metadata: &AgentMetadata,
+    report: &mut FindingReport,
+) {
     let mut suggested_timeouts = Vec::new();
-    for (name, action) in operations {
+    for &(name, action) in operations {
         let name_text = name.to_string();
         let Some(suggested) = metadata.actions.get(action).and_then(|action| action.timeout) else { continue };
         let configured = settings.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);

@@ -12,7 +12,7 @@ use crate::findings::FindingReport;
 use crate::resolve::constraints;
 use crate::resolve::rules;
 use crate::resolve::topology::ResourceTopology;
-use crate::schema::raw::{RawLocation, RawName, RawNode, RawOrder, RawSelector, RawWeight};
+use crate::schema::raw::{RawLocation, RawName, RawOrder, RawSelector, RawWeight};
 use hafen_model::{
     Colocation, ColocationEnd, Influence, Kind, NodeRole, OnLoss, OrderAction, OrderStrength, ResourceId, Role,
     Strength,
@@ -67,19 +67,16 @@ fn check_ends_or_sets(
     set_count: Option<usize>,
     report: &mut FindingReport,
 ) {
-    match (set_count, has_end) {
-        (None, [true, true]) => {}
-        (None, _) => {
-            let missing = if has_end[0] { end_names[1] } else { end_names[0] };
+    match set_count {
+        None => {
+            let Some(missing) = has_end.iter().position(|is_set| !is_set) else { return };
             let help = format!("write `{}` and `{}`, or `sets`", end_names[0], end_names[1]);
-            let message = format!("`{missing}` is missing in `spec`");
+            let message = format!("`{}` is missing in `spec`", end_names[missing]);
             report.add(Code::MissingField, doc.file, doc.span(&[]), message, Some(help));
         }
-        (Some(0), _) => {
-            report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "no sets are named", None);
-        }
-        (Some(_), [false, false]) => {}
-        (Some(_), _) => {
+        Some(0) => report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "no sets are named", None),
+        Some(_) if !has_end.contains(&true) => {}
+        Some(_) => {
             let message = format!("`sets` stand instead of `{}` and `{}`", end_names[0], end_names[1]);
             let help = "keep one of the two forms".to_owned();
             report.add(Code::ContradictingFields, doc.file, doc.key_span(&["sets"]), message, Some(help));
@@ -116,7 +113,8 @@ fn check_self_reference(
     path: &[&str],
     report: &mut FindingReport,
 ) {
-    let (left, right) = (left.as_str(), right.as_str());
+    let left = left.as_str();
+    let right = right.as_str();
     let message = if left == right {
         format!("`{left}` is at both ends")
     } else if topology.contains(left, right) {
@@ -200,53 +198,56 @@ fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &
 /// One end of a colocation: a resource with its role, or the group or clone that always moves as a whole.
 type ColocationUnit<'a> = (&'a str, Option<Role>);
 
-fn colocation_units<'a>(
-    topology: &ResourceTopology<'a>,
-    colocation: &'a Colocation,
-) -> (ColocationUnit<'a>, ColocationUnit<'a>) {
-    let end = |end: &'a ColocationEnd| (topology.outermost(end.resource.as_str()), end.role);
-    (end(&colocation.resource), end(&colocation.with))
+fn colocation_unit<'a>(topology: &ResourceTopology<'a>, end: &'a ColocationEnd) -> ColocationUnit<'a> {
+    (topology.outermost(end.resource.as_str()), end.role)
+}
+
+/// Whether a unit runs on one node only. Two resources that each run with a copy of a clone need not share a node.
+fn is_single(topology: &ResourceTopology, (name, _): ColocationUnit) -> bool {
+    topology.enclosing_clone(name).is_none()
 }
 
 /// Reports a `Forbidden` colocation between resources that `Required` colocations keep together.
 fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let all_pairs: Vec<(&Doc, Colocation)> = tree
-        .colocations()
-        .flat_map(|(doc, raw)| {
-            constraints::colocation_pairs(raw, |_| Influence::Always).into_iter().map(move |pair| (doc, pair))
-        })
-        // Ignore colocations by label: several nodes can have the same label.
-        .filter(|(_, pair)| pair.node_label.is_none())
-        .collect();
+    let mut all_pairs: Vec<(&Doc, Colocation)> = Vec::new();
+    for (doc, raw) in tree.colocations() {
+        for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
+            // Ignore colocations by label: several nodes can have the same label.
+            if pair.node_label.is_none() {
+                all_pairs.push((doc, pair));
+            }
+        }
+    }
     let required: Vec<_> = all_pairs.iter().filter(|(_, pair)| pair.strength == Strength::Required).collect();
     let mut unit_ids: BTreeMap<ColocationUnit, usize> = BTreeMap::new();
     let mut required_by: BTreeMap<_, &Doc> = BTreeMap::new();
     for (doc, colocation) in &required {
-        let (left, right) = colocation_units(topology, colocation);
+        let left = colocation_unit(topology, &colocation.resource);
+        let right = colocation_unit(topology, &colocation.with);
         required_by.entry((left.min(right), left.max(right))).or_insert(doc);
         for end in [left, right] {
             let next_id = unit_ids.len();
             unit_ids.entry(end).or_insert(next_id);
         }
     }
-    // Copies of a clone run on several nodes. Two resources that each run with a copy need not be on the same node.
-    let is_single = |end: ColocationUnit| topology.enclosing_clone(end.0).is_none();
+
     let mut colocated = UnionFind::<usize>::new(unit_ids.len());
     for (_, colocation) in &required {
-        let (left, right) = colocation_units(topology, colocation);
-        if let (true, true, Some(left), Some(right)) =
-            (is_single(left), is_single(right), unit_ids.get(&left), unit_ids.get(&right))
-        {
-            colocated.union(*left, *right);
+        let left = colocation_unit(topology, &colocation.resource);
+        let right = colocation_unit(topology, &colocation.with);
+        if is_single(topology, left) && is_single(topology, right) {
+            colocated.union(unit_ids[&left], unit_ids[&right]);
         }
     }
     for (doc, colocation) in all_pairs.iter().filter(|(_, pair)| pair.strength == Strength::Forbidden) {
-        let (left, right) = colocation_units(topology, colocation);
-        let (a, b) = (&colocation.resource.resource, &colocation.with.resource);
+        let left = colocation_unit(topology, &colocation.resource);
+        let right = colocation_unit(topology, &colocation.with);
+        let a = &colocation.resource.resource;
+        let b = &colocation.with.resource;
         let message = if let Some(first) = required_by.get(&(left.min(right), left.max(right))) {
             let location = report.format_location(first.file, first.name_span());
             format!("`{a}` and `{b}` must be together by the colocation `{}` ({location})", first.name)
-        } else if left == right && is_single(left) && a != b {
+        } else if left == right && is_single(topology, left) && a != b {
             format!("`{a}` and `{b}` are together in the group `{}`", left.0)
         } else if unit_ids.get(&left).zip(unit_ids.get(&right)).is_some_and(|(a, b)| colocated.equiv(*a, *b))
             && left != right
@@ -310,8 +311,8 @@ fn check_locations(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
     }
 }
 
-/// Reports a Location that binds something to one node because it does not say its strength. Who writes `nodes: [n1]`
-/// alone often means a preference.
+/// Reports a Location that binds a resource to one node only because it sets no strength. Users who write just `nodes:
+/// [n1]` often mean a preference.
 fn check_implicit_strength(
     doc: &Doc,
     tree: &DocumentTree,
@@ -320,11 +321,12 @@ fn check_implicit_strength(
     report: &mut FindingReport,
 ) {
     let ([only], None) = (names, location.strength) else { return };
-    let runs_resources = |node: &RawNode| node.role.unwrap_or(NodeRole::Voter).runs_resources();
-    if !tree.nodes().any(|(other, node)| other.name != only.0 && runs_resources(node)) {
+
+    if !tree.nodes().any(|(other, node)| other.name != only.0 && node.role().runs_resources()) {
         return;
     }
-    let (resource, node) = (&location.resource.0, &only.0);
+    let resource = &location.resource.0;
+    let node = &only.0;
     let verb = if location.role == Some(Role::Promoted) { "be promoted" } else { "run" };
     let message = format!("`{resource}` may {verb} only on {node}: without `strength` a Location is `Required`");
     let help =
@@ -340,8 +342,10 @@ fn check_tickets(tree: &DocumentTree, topology: &ResourceTopology, report: &mut 
         if ticket.resources.is_empty() {
             report.add(Code::EmptyList, doc.file, doc.span(&["resources"]), "no resources are named", None);
         }
-        for name in ticket.resources.iter().filter(|_| needs_promotable(ticket.role)) {
-            check_promotable(doc, tree, topology, &constraints::resource_id(name), &["role"], report);
+        if needs_promotable(ticket.role) {
+            for name in &ticket.resources {
+                check_promotable(doc, tree, topology, &constraints::resource_id(name), &["role"], report);
+            }
         }
         if ticket.on_loss == Some(OnLoss::Demote) && ticket.role != Some(Role::Promoted) {
             let message = "`onLoss: Demote` stops what needs the ticket to run at all";
@@ -370,27 +374,24 @@ fn check_witness_nodes(doc: &Doc, tree: &DocumentTree, names: &[RawName], report
 fn check_location_conflicts(tree: &DocumentTree, report: &mut FindingReport) {
     type DocumentLocations<'a> = Vec<(&'a Doc, &'a RawLocation)>;
     let mut required: BTreeMap<(&str, Option<Role>), DocumentLocations> = BTreeMap::new();
-    let strength_of = |location: &RawLocation| location.strength.unwrap_or(Strength::Required);
-    for (doc, location) in tree.locations().filter(|(_, location)| strength_of(location) == Strength::Required) {
+
+    for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Required) {
         required.entry((&location.resource.0, location.role)).or_default().push((doc, location));
     }
     let nodes: Vec<&Doc> = tree.nodes().map(|(doc, _)| doc).collect();
-    for (doc, location) in tree.locations().filter(|(_, location)| strength_of(location) == Strength::Forbidden) {
+    for (doc, location) in tree.locations().filter(|(_, location)| location.strength() == Strength::Forbidden) {
         let required_locations =
             required.get(&(location.resource.0.as_str(), location.role)).map_or(&[][..], Vec::as_slice);
-        let conflict = nodes.iter().filter(|node| selects_node(&location.nodes, node) == Some(true)).find_map(|node| {
-            required_locations
-                .iter()
-                .find(|(_, other)| selects_node(&other.nodes, node) == Some(true))
-                .map(|(other, _)| (node, other))
-        });
-        if let Some((node, other)) = conflict {
+        for node in nodes.iter().filter(|node| selects_node(&location.nodes, node) == Some(true)) {
+            let conflict = required_locations.iter().find(|(_, other)| selects_node(&other.nodes, node) == Some(true));
+            let Some((other, _)) = conflict else { continue };
             let origin = report.format_location(other.file, other.name_span());
             let message = format!(
                 "`{}` is forbidden on `{}`, but required there by `{}` ({origin})",
                 location.resource.0, node.name, other.name
             );
             report.add(Code::Contradiction, doc.file, doc.name_span(), message, Some("remove one of the two".into()));
+            break;
         }
     }
 }

@@ -34,7 +34,23 @@ enum ActionBoundary {
     Begin,
     End,
 }
-type OrderVertex<'a> = (&'a str, OrderAction, ActionBoundary);
+/// The beginning or the end of an action of a resource, group or clone.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct OrderVertex<'a> {
+    name: &'a str,
+    action: OrderAction,
+    boundary: ActionBoundary,
+}
+
+impl<'a> OrderVertex<'a> {
+    fn begin(name: &'a str, action: OrderAction) -> Self {
+        Self { name, action, boundary: ActionBoundary::Begin }
+    }
+
+    fn end(name: &'a str, action: OrderAction) -> Self {
+        Self { name, action, boundary: ActionBoundary::End }
+    }
+}
 
 /// The source of an edge.
 #[derive(Clone, Copy)]
@@ -71,57 +87,54 @@ impl<'a> OrderGraphBuilder<'a> {
         }
         let index = self.graph.add_node(vertex);
         self.vertices.insert(vertex, index);
-        if vertex.2 == ActionBoundary::End {
+        if vertex.boundary == ActionBoundary::End {
             // An action begins before it ends.
-            let begin = self.vertex_index((vertex.0, vertex.1, ActionBoundary::Begin));
+            let begin = self.vertex_index(OrderVertex::begin(vertex.name, vertex.action));
             self.graph.add_edge(begin, index, OrderEdgeSource::Structure);
         }
         index
     }
 
     fn add_edge(&mut self, from: OrderVertex<'a>, to: OrderVertex<'a>, origin: OrderEdgeSource<'a>) {
-        let (from, to) = (self.vertex_index(from), self.vertex_index(to));
+        let from = self.vertex_index(from);
+        let to = self.vertex_index(to);
         self.graph.add_edge(from, to, origin);
     }
 
     fn add_containment(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
-        self.add_edge(
-            (outer, action, ActionBoundary::Begin),
-            (inner, action, ActionBoundary::Begin),
-            OrderEdgeSource::Structure,
-        );
-        self.add_edge(
-            (inner, action, ActionBoundary::End),
-            (outer, action, ActionBoundary::End),
-            OrderEdgeSource::Structure,
-        );
+        self.add_edge(OrderVertex::begin(outer, action), OrderVertex::begin(inner, action), OrderEdgeSource::Structure);
+        self.add_edge(OrderVertex::end(inner, action), OrderVertex::end(outer, action), OrderEdgeSource::Structure);
     }
 
     fn add_groups_and_clones(&mut self, topology: &ResourceTopology<'a>) {
         for (group, members) in topology.groups() {
             for action in ACTIONS {
-                members.iter().for_each(|member| self.add_containment(group, member, action));
+                for member in members {
+                    self.add_containment(group, member, action);
+                }
                 for pair in members.windows(2) {
                     let (before, after) = match action {
                         OrderAction::Start | OrderAction::Promote => (pair[0], pair[1]),
                         OrderAction::Stop | OrderAction::Demote => (pair[1], pair[0]),
                     };
                     self.add_edge(
-                        (before, action, ActionBoundary::End),
-                        (after, action, ActionBoundary::Begin),
+                        OrderVertex::end(before, action),
+                        OrderVertex::begin(after, action),
                         OrderEdgeSource::Structure,
                     );
                 }
             }
         }
         for (name, clone) in topology.clones() {
-            ACTIONS.into_iter().for_each(|action| self.add_containment(name, &clone.resource.0, action));
+            for action in ACTIONS {
+                self.add_containment(name, &clone.resource.0, action);
+            }
             for (before, after) in
                 [(OrderAction::Start, OrderAction::Promote), (OrderAction::Demote, OrderAction::Stop)]
             {
                 self.add_edge(
-                    (name, before, ActionBoundary::End),
-                    (name, after, ActionBoundary::Begin),
+                    OrderVertex::end(name, before),
+                    OrderVertex::begin(name, after),
                     OrderEdgeSource::Structure,
                 );
             }
@@ -137,45 +150,44 @@ fn report_cycles(
     code: Code,
     report: &mut FindingReport,
 ) -> bool {
-    let order_pairs = |(doc, raw)| constraints::order_pairs(raw).into_iter().map(move |pair| (doc, pair));
-    let orders: Vec<(&Doc, Order)> = tree.orders().flat_map(order_pairs).collect();
+    let mut orders: Vec<(&Doc, Order)> = Vec::new();
+    for (doc, raw) in tree.orders() {
+        orders.extend(constraints::order_pairs(raw).into_iter().map(|pair| (doc, pair)));
+    }
     let mut builder = OrderGraphBuilder::default();
     builder.add_groups_and_clones(topology);
     for (doc, order) in &orders {
-        let (first, then) = (order.first.resource.as_str(), order.then.resource.as_str());
+        let first = order.first.resource.as_str();
+        let then = order.then.resource.as_str();
         let is_self_reference = first == then || topology.contains(first, then) || topology.contains(then, first);
         // With alternatives, no single one of them must be waited for, so the order causes no cycle.
         if is_self_reference || !order.alternatives.is_empty() || !strengths.contains(&order.strength) {
             continue;
         }
-        let (before, after) = (order.first.action, order.then.action);
-        builder.add_edge(
-            (first, before, ActionBoundary::End),
-            (then, after, ActionBoundary::Begin),
-            OrderEdgeSource::Declared(doc),
-        );
+        let first_ends = OrderVertex::end(first, order.first.action);
+        let then_begins = OrderVertex::begin(then, order.then.action);
+        builder.add_edge(first_ends, then_begins, OrderEdgeSource::Declared(doc));
         if order.symmetric {
-            let (before, after) = (after.opposite(), before.opposite());
-            builder.add_edge(
-                (then, before, ActionBoundary::End),
-                (first, after, ActionBoundary::Begin),
-                OrderEdgeSource::Mirrored(doc),
-            );
+            let opposite_of_then_ends = OrderVertex::end(then, order.then.action.opposite());
+            let opposite_of_first_begins = OrderVertex::begin(first, order.first.action.opposite());
+            builder.add_edge(opposite_of_then_ends, opposite_of_first_begins, OrderEdgeSource::Mirrored(doc));
         }
     }
     let graph = &builder.graph;
     let components = kosaraju_scc(graph);
     let mut component_of = vec![0; graph.node_count()];
     for (number, component) in components.iter().enumerate() {
-        component.iter().for_each(|vertex| component_of[vertex.index()] = number);
+        for vertex in component {
+            component_of[vertex.index()] = number;
+        }
     }
     // Report a set of documents only once: a cycle of starts is also a cycle of stops.
     let mut reported = BTreeSet::new();
     let mut starting_edges: BTreeMap<usize, _> = BTreeMap::new();
     for edge in graph.edge_references().filter(|edge| edge.weight().doc().is_some()) {
-        let (from, to) = (component_of[edge.source().index()], component_of[edge.target().index()]);
-        if from == to {
-            starting_edges.entry(from).or_insert(edge);
+        let component = component_of[edge.source().index()];
+        if component == component_of[edge.target().index()] {
+            starting_edges.entry(component).or_insert(edge);
         }
     }
     // Orders in the written direction first, because people think of starting, not of stopping.
@@ -203,7 +215,9 @@ fn shortest_path<'a>(
 ) -> (Vec<OrderVertex<'a>>, OrderDocuments<'a>) {
     let mut predecessors: BTreeMap<NodeIndex, (NodeIndex, OrderEdgeSource)> = BTreeMap::new();
     let mut queue = VecDeque::from([from]);
-    while let Some(vertex) = queue.pop_front().filter(|vertex| *vertex != to) {
+    while let Some(vertex) = queue.pop_front()
+        && vertex != to
+    {
         for edge in graph.edges(vertex) {
             let next = edge.target();
             let is_same_component = component_of[next.index()] == component_of[vertex.index()];
@@ -216,7 +230,9 @@ fn shortest_path<'a>(
     let mut path = vec![graph[to]];
     let mut docs = BTreeSet::new();
     let mut current = to;
-    while let Some((previous, origin)) = predecessors.get(&current).filter(|_| current != from) {
+    while current != from
+        && let Some((previous, origin)) = predecessors.get(&current)
+    {
         docs.extend(origin.doc().map(|doc| (doc.file, doc.name.as_str())));
         path.push(graph[*previous]);
         current = *previous;
@@ -235,7 +251,7 @@ fn report_cycle(
 ) {
     /// The most steps of a path in a message. Longer paths are cut in the middle.
     const MAX_STEPS: usize = 12;
-    let mut steps: Vec<String> = path.iter().map(|(name, action, _)| format!("{action:?} `{name}`")).collect();
+    let mut steps: Vec<String> = path.iter().map(|vertex| format!("{:?} `{}`", vertex.action, vertex.name)).collect();
     steps.dedup();
     if let [only] = steps.as_slice() {
         steps = vec![only.clone(), only.clone()];

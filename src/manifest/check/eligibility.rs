@@ -8,7 +8,7 @@
 use crate::document::{Doc, DocumentTree};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawNode, RawSelector};
-use hafen_model::{NodeRole, Strength};
+use hafen_model::Strength;
 use std::collections::BTreeMap;
 
 pub struct NodeEligibility<'a> {
@@ -24,39 +24,32 @@ impl<'a> NodeEligibility<'a> {
         for (_, location) in tree.locations() {
             locations.entry(&location.resource.0).or_default().push(location);
         }
-        let runs_resources = |node: &RawNode| node.role.unwrap_or(NodeRole::Voter).runs_resources();
-        let symmetric = tree.clusters().next().and_then(|(_, cluster)| cluster.symmetric).unwrap_or(true);
-        Self { nodes: tree.nodes().filter(|(_, node)| runs_resources(node)).collect(), locations, symmetric }
+        let nodes = tree.nodes().filter(|(_, node)| node.role().runs_resources()).collect();
+        Self { nodes, locations, symmetric: tree.is_symmetric() }
     }
 
     /// The nodes that may run this resource, as positions in `nodes`.
     pub fn eligible_nodes(&self, topology: &ResourceTopology, resource: &str) -> Vec<usize> {
-        let clone = topology.enclosing_clone(resource).map(|(name, _)| name);
-        let names = [Some(resource), topology.group_of(resource), clone, topology.bundle_of(resource)];
-        let locations: Vec<&RawLocation> = names
-            .iter()
-            .flatten()
-            .filter_map(|name| self.locations.get(name))
-            .flatten()
+        let mut locations: Vec<&RawLocation> = Vec::new();
+        for name in topology.self_and_containers(resource) {
             // A constraint for one role does not forbid the node for other roles.
-            .filter(|location| location.role.is_none())
-            .copied()
-            .collect();
-        let is_eligible = |doc: &Doc| {
-            let is_selected_with = |strengths: &[Strength]| {
-                let has_strength =
-                    |location: &&&RawLocation| strengths.contains(&location.strength.unwrap_or(Strength::Required));
-                // The result of a rule can change. So assume that it allows the node, and that it does not forbid it.
-                let result_of_rule = !strengths.contains(&Strength::Forbidden);
-                locations
-                    .iter()
-                    .filter(has_strength)
-                    .any(|location| selects_node(&location.nodes, doc).unwrap_or(result_of_rule))
-            };
-            !is_selected_with(&[Strength::Forbidden])
-                && (self.symmetric || is_selected_with(&[Strength::Required, Strength::Preferred, Strength::Avoid]))
-        };
-        (0..self.nodes.len()).filter(|index| is_eligible(self.nodes[*index].0)).collect()
+            locations.extend(self.locations.get(name).into_iter().flatten().filter(|location| location.role.is_none()));
+        }
+        (0..self.nodes.len()).filter(|index| self.is_eligible(self.nodes[*index].0, &locations)).collect()
+    }
+
+    fn is_eligible(&self, node: &Doc, locations: &[&RawLocation]) -> bool {
+        let mut is_allowed = self.symmetric;
+        for location in locations {
+            // The result of a rule can change. So assume that it allows the node, and that it does not forbid it.
+            let selects = selects_node(&location.nodes, node);
+            if location.strength() != Strength::Forbidden {
+                is_allowed |= selects != Some(false);
+            } else if selects == Some(true) {
+                return false;
+            }
+        }
+        is_allowed
     }
 }
 

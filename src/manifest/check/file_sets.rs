@@ -26,10 +26,10 @@ pub fn check(
     checker.check_path_conflicts(&file_sets);
     for (id, result) in files::analyze_file_sets(&mut file_sets) {
         match result {
-            Ok(survey) => {
-                checker.check_rendered_files(&id, &file_sets.sets[&id], &survey);
+            Ok(analysis) => {
+                checker.check_rendered_files(&id, &file_sets.sets[&id], &analysis);
                 checker.check_roles(&id, &file_sets.sets[&id]);
-                checker.check_signature_coverage(&id, &survey);
+                checker.check_signature_coverage(&id, &analysis);
             }
             Err(error) => checker.report_render_error(&id, error),
         }
@@ -51,40 +51,33 @@ impl<'a> FileSetChecker<'a, '_> {
         docs.iter().rfind(|doc| doc.root.get_path(&["spec", "files", path]).is_some()).unwrap_or(&docs[0])
     }
 
-    /// Adds a finding at a path of a set. With an empty path it stands at the name of the owner.
+    /// Adds a finding at a path of a set. With an empty path it points at the name of the owner.
     fn add(&mut self, code: Code, (id, path): (&FileSetId, &str), message: String, help: &str) {
         let doc = self.doc_for_path(id, path);
         self.report.add(code, doc.file, doc.key_span(&["files", path]), message, Some(help.to_owned()));
     }
 
-    fn report_render_error(
-        &mut self,
-        id: &FileSetId,
-        TemplateError { path, template, line, column, width, message: error_text, help }: TemplateError,
-    ) {
-        let message = format!("{error_text} (in {path} of {id})");
-        let span_at = |line, column: u32| SourceSpan {
-            line,
-            column,
-            end_line: line,
-            end_column: column + width.max(1),
-            ..SourceSpan::default()
-        };
-        if let Some(file) = file_index_of(self.sources, &template) {
-            return self.report.add(Code::BadTemplate, file, span_at(line, column), message, help);
+    fn report_render_error(&mut self, id: &FileSetId, error: TemplateError) {
+        let message = format!("{} (in {} of {id})", error.message, error.path);
+        if let Some(file) = file_index_of(self.sources, &error.template) {
+            self.report.add(Code::BadTemplate, file, error_span(&error, 0, 0), message, error.help);
+            return;
         }
-        let doc = self.doc_for_path(id, &path);
-        let key = doc.key_span(&["files", &path, "text"]);
-        // In a block of YAML, the lines of the template follow its key one by one.
-        let span_in_block = || {
-            let template_line =
-                doc.root.get_path(&["spec", "files", &path, "text"])?.as_str()?.lines().nth(line as usize - 1)?;
-            let manifest = self.sources.get(key.file_or(doc.file))?.text()?;
-            let indent =
-                manifest.lines().nth((key.line + line) as usize - 1)?.strip_suffix(template_line)?.len() as u32;
-            Some(SourceSpan { file: key.file, ..span_at(key.line + line, column + indent) })
-        };
-        self.report.add(Code::BadTemplate, doc.file, span_in_block().unwrap_or(key), message, help);
+        let doc = self.doc_for_path(id, &error.path);
+        let key_span = doc.key_span(&["files", &error.path, "text"]);
+        let span = self.span_in_block_scalar(doc, key_span, &error).unwrap_or(key_span);
+        self.report.add(Code::BadTemplate, doc.file, span, message, error.help);
+    }
+
+    /// The place of an error in a template that is written as a block of YAML. There the lines of the template follow
+    /// its key one by one.
+    fn span_in_block_scalar(&self, doc: &Doc, key_span: SourceSpan, error: &TemplateError) -> Option<SourceSpan> {
+        let template = doc.root.str_at(&["spec", "files", &error.path, "text"])?;
+        let template_line = template.lines().nth(error.line as usize - 1)?;
+        let manifest = self.sources.get(key_span.file_or(doc.file))?.text()?;
+        let manifest_line = manifest.lines().nth((key_span.line + error.line) as usize - 1)?;
+        let indent = manifest_line.strip_suffix(template_line)?.len() as u32;
+        Some(SourceSpan { file: key_span.file, ..error_span(error, key_span.line, indent) })
     }
 
     fn check_path_conflicts(&mut self, file_sets: &FileSets) {
@@ -93,13 +86,12 @@ impl<'a> FileSetChecker<'a, '_> {
             file_sets.sets.iter().flat_map(|(id, set)| set.files().map(move |(path, _)| (path, id, set))).collect();
         paths.sort_by_key(|(path, ..)| *path);
         for (path, id, set) in paths {
-            let shares_node = |(_, other): &&(&FileSetId, &FileSet)| {
-                other.eligible_nodes.keys().any(|node| set.eligible_nodes.contains_key(node))
-            };
-            let conflict = Path::new(path)
-                .ancestors()
-                .find_map(|ancestor| Some((ancestor, owners.get(ancestor)?.iter().find(shares_node)?.0)));
-            if let Some((ancestor, other)) = conflict {
+            for ancestor in Path::new(path).ancestors() {
+                let Some((other, _)) =
+                    owners.get(ancestor).into_iter().flatten().find(|(_, other)| share_a_node(set, other))
+                else {
+                    continue;
+                };
                 let message = format!("{} is a file of {other} already", ancestor.display());
                 self.add(
                     Code::FilePathConflict,
@@ -107,6 +99,7 @@ impl<'a> FileSetChecker<'a, '_> {
                     message,
                     "choose another path, or keep the two on different nodes with Locations",
                 );
+                break;
             }
             owners.entry(Path::new(path)).or_default().push((id, set));
         }
@@ -123,7 +116,7 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    /// Marks the files that lie on a file system of the cluster. They can be written only while it is mounted.
+    /// Marks the files on a file system that the cluster mounts. They can be written only while it is mounted.
     fn check_mounts(&mut self, file_sets: &mut FileSets) {
         let mounts =
             self.spec.resources.iter().filter(|(_, resource)| resource.agent.to_string() == "ocf:heartbeat:Filesystem");
@@ -153,7 +146,7 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    fn check_rendered_files(&mut self, id: &FileSetId, set: &FileSet, survey: &FileSetAnalysis) {
+    fn check_rendered_files(&mut self, id: &FileSetId, set: &FileSet, analysis: &FileSetAnalysis) {
         if set.files().count() > MAX_FILES_PER_SET {
             self.add(
                 Code::BadTemplate,
@@ -162,7 +155,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 "let one template write several entries",
             );
         }
-        for path in &survey.world_readable_secrets {
+        for path in &analysis.world_readable_secrets {
             self.add(
                 Code::ExposedSecret,
                 (id, path),
@@ -170,15 +163,15 @@ impl<'a> FileSetChecker<'a, '_> {
                 "remove `mode`, or write \"0640\" and a `group`",
             );
         }
-        for path in survey.started_at_boot.iter().filter(|_| id.resource().is_some()) {
-            self.add(
-                Code::StartsAtBoot,
-                (id, path),
-                format!("{path} would start at boot, beside the cluster"),
-                "remove its section `[Install]`",
-            );
+        if id.resource().is_some() {
+            for path in &analysis.started_at_boot {
+                let message = format!("{path} would start at boot, beside the cluster");
+                self.add(Code::StartsAtBoot, (id, path), message, "remove its section `[Install]`");
+            }
         }
-        if let Some(other) = survey.placement_dependencies.first().filter(|_| set.on_change == OnChange::Restart) {
+        if set.on_change == OnChange::Restart
+            && let Some(other) = analysis.placement_dependencies.first()
+        {
             let message = format!("each time `{other}` moves, `{}` is restarted", id.name());
             self.add(
                 Code::RestartsOnMove,
@@ -190,7 +183,10 @@ impl<'a> FileSetChecker<'a, '_> {
     }
 
     fn check_roles(&mut self, id: &FileSetId, set: &FileSet) {
-        let Some(name) = id.resource().filter(|_| set.promotable) else { return };
+        let Some(name) = id.resource() else { return };
+        if !set.promotable {
+            return;
+        }
         let is_same_in_both_roles = set.eligible_nodes.values().all(|samples| samples.first() == samples.last());
         if is_same_in_both_roles && set.unit.is_some() && !set.eligible_nodes.is_empty() {
             let message = format!("the files of `{name}` are the same in both roles, so a promotion changes nothing");
@@ -212,18 +208,15 @@ impl<'a> FileSetChecker<'a, '_> {
     }
 
     /// Whoever may change a template may change what its document does.
-    fn check_signature_coverage(&mut self, id: &FileSetId, survey: &FileSetAnalysis) {
+    fn check_signature_coverage(&mut self, id: &FileSetId, analysis: &FileSetAnalysis) {
         for rule in &self.spec.cluster.signatures {
             let covered = rule.path_matcher();
-            for (doc, templates) in self.docs[id].iter().zip(&survey.templates) {
-                let is_uncovered = |template: &&String| {
-                    file_index_of(self.sources, template).is_some() && !covered.matches(template.as_bytes())
-                };
-                if let Some(uncovered) = templates
-                    .iter()
-                    .find(is_uncovered)
-                    .filter(|_| covered.matches(self.sources[doc.file].path.as_bytes()))
-                {
+            for (doc, templates) in self.docs[id].iter().zip(&analysis.templates) {
+                if !covered.matches(self.sources[doc.file].path.as_bytes()) {
+                    continue;
+                }
+                let mut template_files = templates.iter().filter(|path| file_index_of(self.sources, path).is_some());
+                if let Some(uncovered) = template_files.find(|path| !covered.matches(path.as_bytes())) {
                     let message =
                         format!("the rule at {} covers this document, but not its template `{uncovered}`", rule.origin);
                     let help = format!("add `{uncovered}` to the `paths` of that rule");
@@ -236,18 +229,41 @@ impl<'a> FileSetChecker<'a, '_> {
 
 /// Whether groups and Orders start `then` after `first`.
 fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
-    let (mut pending, mut visited) = (vec![then], BTreeSet::new());
-    while let Some(later) = pending.pop().filter(|_| !visited.contains(first)) {
-        let group = spec.group_of(later).map(|group| spec.primitives_of(group)).unwrap_or_default();
-        let orders = spec.orders.values().filter(|order| spec.primitives_of(&order.then.resource).contains(&later));
-        let predecessors = orders.flat_map(|order| spec.primitives_of(&order.first.resource));
-        pending.extend(
-            group
-                .into_iter()
-                .take_while(|member| *member != later)
-                .chain(predecessors)
-                .filter(|earlier| visited.insert(*earlier)),
-        );
+    let mut pending = vec![then];
+    let mut visited = BTreeSet::new();
+    while let Some(later) = pending.pop() {
+        for earlier in direct_predecessors(spec, later) {
+            if earlier == first {
+                return true;
+            }
+            if visited.insert(earlier) {
+                pending.push(earlier);
+            }
+        }
     }
-    visited.contains(first)
+    false
+}
+
+/// The earlier members of a resource's group, and the resources that an Order puts before it.
+fn direct_predecessors<'a>(spec: &'a Spec, resource: &ResourceId) -> Vec<&'a ResourceId> {
+    let mut predecessors = Vec::new();
+    if let Some(group) = spec.group_of(resource) {
+        predecessors.extend(spec.primitives_of(group).into_iter().take_while(|member| *member != resource));
+    }
+    for order in spec.orders.values() {
+        if spec.primitives_of(&order.then.resource).contains(&resource) {
+            predecessors.extend(spec.primitives_of(&order.first.resource));
+        }
+    }
+    predecessors
+}
+
+fn share_a_node(a: &FileSet, b: &FileSet) -> bool {
+    b.eligible_nodes.keys().any(|node| a.eligible_nodes.contains_key(node))
+}
+
+/// The place of an error in a template that begins after so many lines and columns of its file.
+fn error_span(error: &TemplateError, line_offset: u32, column_offset: u32) -> SourceSpan {
+    let column = (column_offset + error.column) as usize;
+    SourceSpan::in_line((line_offset + error.line) as usize, column..column + error.width.max(1) as usize)
 }

@@ -1,8 +1,7 @@
-//! Checks the fields about files, roles and addresses of each document. `templates` checks whole sets.
+//! Checks the fields about files, roles and addresses of each document. `file_sets` checks whole sets.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
-use crate::listing::map_entries;
 use crate::resolve::file_sets::parse_mode;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::files::Reaction;
@@ -38,15 +37,14 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&Sourc
     let mut total_bytes = 0;
     for (file_index, file) in sources.iter().enumerate().filter(|(_, file)| is_template(file, sources.len())) {
         total_bytes += file.bytes.len();
-        let message = match () {
-            () if file.bytes.len() > MAX_TEMPLATE_BYTES => {
-                format!("a template may have {} KiB", MAX_TEMPLATE_BYTES >> 10)
-            }
-            () if total_bytes > MAX_TOTAL_TEMPLATE_BYTES => {
-                format!("all templates together may have {} MiB", MAX_TOTAL_TEMPLATE_BYTES >> 20)
-            }
-            () if file.text().is_none() => "this template is no text in UTF-8".to_owned(),
-            () => continue,
+        let message = if file.bytes.len() > MAX_TEMPLATE_BYTES {
+            format!("a template may have {} KiB", MAX_TEMPLATE_BYTES >> 10)
+        } else if total_bytes > MAX_TOTAL_TEMPLATE_BYTES {
+            format!("all templates together may have {} MiB", MAX_TOTAL_TEMPLATE_BYTES >> 20)
+        } else if file.text().is_none() {
+            "this template is no text in UTF-8".to_owned()
+        } else {
+            continue;
         };
         report.add(
             Code::NoTemplate,
@@ -71,7 +69,8 @@ impl FileFieldChecker<'_, '_> {
 
     fn check_resource(&mut self, raw: &RawResource, topology: &ResourceTopology) {
         self.check_files_and_commands();
-        let (doc, name) = (self.doc, &self.doc.name);
+        let doc = self.doc;
+        let name = &doc.name;
         if let Some(text) = &raw.address {
             if address::parse_cidr(text).is_none() {
                 self.add(
@@ -106,7 +105,7 @@ impl FileFieldChecker<'_, '_> {
                 "add a `promoteIf` that says when a copy has caught up",
             );
         }
-        let has_roles = raw.agent.starts_with("systemd:") && topology.is_promotable(name);
+        let has_roles = raw.is_systemd_unit() && topology.is_promotable(name);
         if has_roles && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
             let message = "a unit changes its role by `onChange`, so it cannot ignore its files";
             self.add(Code::ContradictingFields, doc.span(&["onChange"]), message, "write Restart, Reload or a command");
@@ -146,7 +145,9 @@ impl FileFieldChecker<'_, '_> {
 
     fn check_files_and_commands(&mut self) {
         let doc = self.doc;
-        map_entries(doc.root.get_path(&["spec", "files"])).iter().for_each(|entry| self.check_file(entry));
+        for entry in doc.root.entries_at(&["spec", "files"]) {
+            self.check_file(entry);
+        }
         for field in ["check", "onChange", "promoteIf", "rejoin"] {
             let Some(YamlNode { value: YamlValue::List(arguments), .. }) = doc.root.get_path(&["spec", field]) else {
                 continue;
@@ -166,7 +167,8 @@ impl FileFieldChecker<'_, '_> {
         if let Some(reason) = path_refusal_reason(&key.text) {
             self.add(Code::RefusedPath, *key_span, reason, "write an absolute path such as `/etc/app/app.conf`");
         }
-        if let Some(mode_node) = value.get("mode").filter(|mode_node| mode_node.as_str().and_then(parse_mode).is_none())
+        if let Some(mode_node) = value.get("mode")
+            && mode_node.as_str().and_then(parse_mode).is_none()
         {
             self.add(
                 Code::WrongType,
@@ -215,10 +217,7 @@ impl FileFieldChecker<'_, '_> {
 
 /// Why no file is written at this path.
 fn path_refusal_reason(path: &str) -> Option<String> {
-    let is_name = |name: &str| {
-        !matches!(name, "" | "." | "..") && name.len() <= MAX_FILE_NAME_BYTES && !name.contains(char::is_control)
-    };
-    if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_name)) {
+    if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain_file_name)) {
         return Some(format!("{path:?} is no plain absolute path of a file"));
     }
     if std::path::Path::new(path)
@@ -229,4 +228,8 @@ fn path_refusal_reason(path: &str) -> Option<String> {
     }
     let dir = FORBIDDEN_DIRS.iter().find(|dir| std::path::Path::new(path).starts_with(dir))?;
     Some(format!("no file is written below {dir}"))
+}
+
+fn is_plain_file_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && name.len() <= MAX_FILE_NAME_BYTES && !name.contains(char::is_control)
 }

@@ -1,9 +1,10 @@
 //! Finds faults in well-formed documents, with one file for each subject.
 //!
-//! Input → output: a [`Tree`](super::document::Tree) → findings in a [`Report`](super::findings::Report). Nothing is
-//! changed.
+//! Input → output: a [`DocumentTree`](super::document::DocumentTree) → findings in a
+//! [`FindingReport`](super::findings::FindingReport). Nothing is changed.
 //!
-//! A document holds only what is written in it. Read settings that a resource can inherit through `resolve::Chain`.
+//! A document holds only what is written in it. Read settings that a resource can inherit through
+//! `resolve::SettingsChain`.
 
 pub mod agents;
 pub mod constraints;

@@ -67,7 +67,7 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
     }
 }
 
-/// The addresses of nodes and fencing devices, each with its owner in words.
+/// The addresses of nodes and fencing devices, each with a description of its owner.
 fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
     let mut owners: BTreeMap<IpAddr, String> = localhost.map(|address| (address, "every node".to_owned())).into();
@@ -86,7 +86,10 @@ fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
 fn address_conflict(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<NodeNeedConflict> {
     let (_, param) = ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
     let address = parse_host_address(resource.params.get(param)?)?;
-    let owner = owners.get(&address).filter(|_| !planted(Planted::NodeAddressAccepted))?;
+    let owner = owners.get(&address)?;
+    if planted(Planted::NodeAddressAccepted) {
+        return None;
+    }
     Some(NodeNeedConflict {
         field_path: vec!["params", param],
         message: format!("{address} belongs to {owner}, which would lose it"),
@@ -111,7 +114,10 @@ fn unit_conflict(unit: &str) -> Option<NodeNeedConflict> {
 
 /// A path that hafen needs, and that a file system at this directory would hide or change.
 fn path_hidden_by_mount(directory: &str) -> Option<&'static str> {
-    let directory = Some(Path::new(directory)).filter(|directory| directory.is_absolute())?;
+    let directory = Path::new(directory);
+    if !directory.is_absolute() {
+        return None;
+    }
     let hidden = HAFEN_DIRS.into_iter().chain(ESSENTIAL_PATHS).find(|path| Path::new(path).starts_with(directory));
     hidden.or_else(|| HAFEN_DIRS.into_iter().find(|path| directory.starts_with(path)))
 }
@@ -130,7 +136,10 @@ fn port_conflict(resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Opti
     let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
     let is_node_address = address.is_none_or(|address| address.is_unspecified() || owners.contains_key(&address));
     let blocks_hafen = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
-    (is_node_address && blocks_hafen).then(|| NodeNeedConflict {
+    if !is_node_address || !blocks_hafen {
+        return None;
+    }
+    Some(NodeNeedConflict {
         field_path: vec!["params", "portno"],
         message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
         help: "leave this port out, or block it only for the service's own address",

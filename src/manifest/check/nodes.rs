@@ -5,6 +5,7 @@
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
+use crate::resolve::duration_or;
 use crate::schema::raw::{RawCluster, RawDuration};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::{FailureDetection, Kind, NodeRole, duration};
@@ -27,7 +28,9 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
                 ("stopBudget", watchdog.stop_budget),
                 ("timeout", watchdog.timeout),
             ];
-            times.into_iter().for_each(|(field, time)| check_not_zero(doc, &["watchdog", field], time, report));
+            for (field, time) in times {
+                check_not_zero(doc, &["watchdog", field], time, report);
+            }
         }
         check_not_zero(
             doc,
@@ -77,18 +80,14 @@ fn check_remote_nodes(tree: &DocumentTree, report: &mut FindingReport) {
             let help = "run hafen there and write `role: Agent`".to_owned();
             report.add(Code::PlannedOnly, doc.file, doc.span(&["role"]), message, Some(help));
         }
-        match (is_remote, &node.connection) {
-            (true, None) => {
-                let message = format!("the remote node `{}` has no `connection`", doc.name);
-                let help = "name the resource over which it is reached".to_owned();
-                report.add(Code::RemoteWithoutConnection, doc.file, doc.span(&["role"]), message, Some(help));
-            }
-            (false, Some(_)) => {
-                let message = format!("`{}` is no remote node, and has no `connection`", doc.name);
-                let help = "write `role: Remote`, or remove the line".to_owned();
-                report.add(Code::RemoteWithoutConnection, doc.file, doc.key_span(&["connection"]), message, Some(help));
-            }
-            (true, Some(_)) | (false, None) => {}
+        if is_remote && node.connection.is_none() {
+            let message = format!("the remote node `{}` has no `connection`", doc.name);
+            let help = "name the resource over which it is reached".to_owned();
+            report.add(Code::RemoteWithoutConnection, doc.file, doc.span(&["role"]), message, Some(help));
+        } else if !is_remote && node.connection.is_some() {
+            let message = format!("`{}` is no remote node, and has no `connection`", doc.name);
+            let help = "write `role: Remote`, or remove the line".to_owned();
+            report.add(Code::RemoteWithoutConnection, doc.file, doc.key_span(&["connection"]), message, Some(help));
         }
     }
 }
@@ -97,9 +96,9 @@ fn check_voters(tree: &DocumentTree, report: &mut FindingReport) {
     if tree.is_incomplete || tree.broken_kinds.contains(&Kind::Node) {
         return;
     }
-    let role_or_default = |role_or_default: Option<NodeRole>| role_or_default.unwrap_or(NodeRole::Voter);
+
     let voters: Vec<(&Doc, NodeRole)> =
-        tree.nodes().map(|(doc, node)| (doc, role_or_default(node.role))).filter(|(_, role)| role.votes()).collect();
+        tree.nodes().map(|(doc, node)| (doc, node.role())).filter(|(_, role)| role.votes()).collect();
     let has_witness = voters.iter().any(|(_, role)| *role == NodeRole::Witness);
     let Some((last_voter, _)) = voters.last() else {
         if let Some((cluster, _)) = tree.clusters().next() {
@@ -140,7 +139,7 @@ fn check_detection(doc: &Doc, cluster: &RawCluster, report: &mut FindingReport) 
         report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         return;
     }
-    let duration_or = |time: Option<RawDuration>, default| time.map_or(default, |time| time.0);
+
     let heartbeat = duration_or(detection.heartbeat, FailureDetection::DEFAULT.heartbeat);
     let suspect_after = duration_or(detection.suspect_after, FailureDetection::DEFAULT.suspect_after);
     let field = if detection.suspect_after.is_some() { "suspectAfter" } else { "heartbeat" };

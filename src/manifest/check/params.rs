@@ -7,10 +7,8 @@
 //! installed.
 
 use crate::document::Doc;
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::schema::raw::{RawFencingDevice, RawResource};
-use hafen_model::text::suggest;
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::schema::raw::{RawFencingDevice, RawResource, RawSecret, RawString, has_key};
 use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL_VARIABLE, ParameterKind, ParameterMeta};
 use std::collections::BTreeMap;
 
@@ -36,9 +34,32 @@ struct AgentParamChecker<'a> {
     metadata: &'a AgentMetadata,
     /// The snapshot's package that the metadata comes from. None: the metadata comes from the installed agent.
     package: Option<&'a String>,
+    params: &'a Option<BTreeMap<String, RawString>>,
+    secrets: &'a Option<BTreeMap<String, RawSecret>>,
 }
 
 impl AgentParamChecker<'_> {
+    /// Checks the names and values of all parameters, and the names of all secrets. `implicit_params` are allowed
+    /// although the metadata does not list them.
+    fn check_given(&self, implicit_params: &[&str], report: &mut FindingReport) {
+        for (key, value) in self.params.iter().flatten() {
+            match self.metadata.parameters.get(key) {
+                Some(meta) => self.check_value(key, &value.0, meta, report),
+                None if implicit_params.contains(&key.as_str()) => {}
+                None => self.report_unknown("params", key, report),
+            }
+        }
+        for key in self.secrets.iter().flat_map(BTreeMap::keys) {
+            if !self.metadata.parameters.contains_key(key) {
+                self.report_unknown("secrets", key, report);
+            }
+        }
+    }
+
+    fn is_set(&self, name: &str) -> bool {
+        has_key(self.params, name) || has_key(self.secrets, name)
+    }
+
     fn describe_agent(&self) -> String {
         match self.package {
             Some(package) => format!("`{}` ({package})", self.agent),
@@ -48,17 +69,16 @@ impl AgentParamChecker<'_> {
 
     fn report_unknown(&self, section: &str, key: &str, report: &mut FindingReport) {
         let names: Vec<&str> = self.metadata.parameters.keys().map(String::as_str).collect();
-        let help = match suggest::closest_match(key, names.iter().copied()) {
-            _ if key == CHECK_LEVEL_VARIABLE => DEPTH_HELP.to_owned(),
-            Some(nearest) => format!("did you mean `{nearest}`?"),
-            None if self.doc.root.get_path(&["spec", "files"]).is_some() => {
-                format!(
-                    "if only a template reads it, move both into a Files document with `resource: {}`",
-                    self.doc.name
-                )
-            }
-            None if names.len() <= MAX_LISTED_PARAMS => format!("its parameters are {}", names.join(", ")),
-            None => "remove it; agents ignore what they do not know".to_owned(),
+        let help = if key == CHECK_LEVEL_VARIABLE {
+            DEPTH_HELP.to_owned()
+        } else if let Some(suggestion) = did_you_mean(key, names.iter().copied()) {
+            suggestion
+        } else if self.doc.root.get_path(&["spec", "files"]).is_some() {
+            format!("if only a template reads it, move both into a Files document with `resource: {}`", self.doc.name)
+        } else if names.len() <= MAX_LISTED_PARAMS {
+            format!("its parameters are {}", names.join(", "))
+        } else {
+            "remove it; agents ignore what they do not know".to_owned()
         };
         let message = format!("{} has no parameter `{key}`", self.describe_agent());
         report.add(Code::UnknownParameter, self.doc.file, self.doc.key_span(&[section, key]), message, Some(help));
@@ -71,7 +91,7 @@ impl AgentParamChecker<'_> {
         report.add(Code::MissingParameter, self.doc.file, self.doc.span(&["agent"]), message, Some(help));
     }
 
-    /// Whether the agent would understand the value.
+    /// Reports a value that the agent would not understand.
     fn check_value(&self, key: &str, value: &str, meta: &ParameterMeta, report: &mut FindingReport) {
         if meta.kind.accepts(value) {
             return;
@@ -82,10 +102,8 @@ impl AgentParamChecker<'_> {
             ParameterKind::Boolean => ("yes or no", "write `\"true\"` or `\"false\"`".to_owned()),
             ParameterKind::Seconds => ("a number of seconds", "write digits, such as `\"20\"`".to_owned()),
             ParameterKind::Choice(choices) => {
-                let help = match suggest::closest_match(value, choices.iter().map(String::as_str)) {
-                    Some(nearest) => format!("did you mean `{nearest}`?"),
-                    None => format!("one of {}", choices.join(", ")),
-                };
+                let help = did_you_mean(value, choices.iter().map(String::as_str))
+                    .unwrap_or_else(|| format!("one of {}", choices.join(", ")));
                 ("one of its words", help)
             }
         };
@@ -99,7 +117,7 @@ const DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monit
 
 /// Reports the depth of monitors among the parameters of an agent that may have any parameter.
 pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
-    if resource.params.as_ref().is_some_and(|params| params.contains_key(CHECK_LEVEL_VARIABLE)) {
+    if has_key(&resource.params, CHECK_LEVEL_VARIABLE) {
         let message = format!("`{CHECK_LEVEL_VARIABLE}` is not a parameter, so it has no effect here");
         let span = doc.key_span(&["params", CHECK_LEVEL_VARIABLE]);
         report.add(Code::NoEffect, doc.file, span, message, Some(DEPTH_HELP.to_owned()));
@@ -121,23 +139,12 @@ pub fn check_resource_params(
         return;
     }
     let agent = resource.agent.as_str();
-    let checker = AgentParamChecker { doc, agent, metadata, package: catalogue.bundled.get(agent) };
-    for (key, value) in resource.params.iter().flatten() {
-        match metadata.parameters.get(key) {
-            Some(meta) => checker.check_value(key, &value.0, meta, report),
-            None if TRACING_PARAMS.contains(&key.as_str()) => {}
-            None => checker.report_unknown("params", key, report),
-        }
-    }
-    for key in resource.secrets.iter().flat_map(BTreeMap::keys).filter(|key| !metadata.parameters.contains_key(*key)) {
-        checker.report_unknown("secrets", key, report);
-    }
-    let is_set = |name: &str| {
-        resource.params.as_ref().is_some_and(|params| params.contains_key(name))
-            || resource.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(name))
-    };
+    let package = catalogue.bundled.get(agent);
+    let checker =
+        AgentParamChecker { doc, agent, metadata, package, params: &resource.params, secrets: &resource.secrets };
+    checker.check_given(&TRACING_PARAMS, report);
     for (key, meta) in &metadata.parameters {
-        if meta.must_be_set() && !is_set(key) {
+        if meta.must_be_set() && !checker.is_set(key) {
             checker.report_missing(key, meta, report);
         }
     }
@@ -154,25 +161,14 @@ pub fn check_device_params(
         return;
     }
     let agent = device.agent.as_str();
-    let checker = AgentParamChecker { doc, agent, metadata, package: catalogue.bundled.get(agent) };
-    for (key, value) in device.params.iter().flatten() {
-        match metadata.parameters.get(key) {
-            Some(meta) => checker.check_value(key, &value.0, meta, report),
-            None => checker.report_unknown("params", key, report),
-        }
-    }
-    for key in device.secrets.iter().flat_map(BTreeMap::keys).filter(|key| !metadata.parameters.contains_key(*key)) {
-        checker.report_unknown("secrets", key, report);
-    }
-    let is_set = |name: &str| {
-        device.params.as_ref().is_some_and(|params| params.contains_key(name))
-            || device.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(name))
-    };
-    let is_deprecated = |name: &str| DEPRECATED_NAMES.iter().any(|(_, old)| *old == name);
-    let has_deprecated_alias = |name: &str| DEPRECATED_NAMES.iter().any(|(new, old)| *new == name && is_set(old));
+    let package = catalogue.bundled.get(agent);
+    let checker = AgentParamChecker { doc, agent, metadata, package, params: &device.params, secrets: &device.secrets };
+    checker.check_given(&[], report);
     for (key, meta) in &metadata.parameters {
-        let is_required = meta.must_be_set() && !PARAMS_SET_BY_HAFEN.contains(&key.as_str()) && !is_deprecated(key);
-        if is_required && !is_set(key) && !has_deprecated_alias(key) {
+        let is_deprecated = DEPRECATED_NAMES.iter().any(|(_, old)| old == key);
+        let is_required = meta.must_be_set() && !PARAMS_SET_BY_HAFEN.contains(&key.as_str()) && !is_deprecated;
+        let is_set_under_old_name = DEPRECATED_NAMES.iter().any(|(new, old)| new == key && checker.is_set(old));
+        if is_required && !checker.is_set(key) && !is_set_under_old_name {
             checker.report_missing(key, meta, report);
         }
     }

@@ -16,17 +16,15 @@ use crate::findings::FindingReport;
 use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawNode, RawQuantity, RawResource};
-use hafen_model::{Influence, Kind, NodeRole, ResourceId, Strength};
+use hafen_model::{Colocation, Influence, Kind, ResourceId, Strength};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most constraints to name in one message.
 const MAX_LISTED_CONSTRAINTS: usize = 4;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let symmetric = tree.clusters().next().and_then(|(_, cluster)| cluster.symmetric).unwrap_or(true);
-    let runs_resources = |node: &RawNode| node.role.unwrap_or(NodeRole::Voter).runs_resources();
-    let nodes: Vec<(&Doc, &RawNode)> = tree.nodes().filter(|(_, node)| runs_resources(node)).collect();
-    if tree.is_incomplete || !tree.broken_kinds.is_empty() || nodes.is_empty() || !symmetric {
+    let nodes: Vec<(&Doc, &RawNode)> = tree.nodes().filter(|(_, node)| node.role().runs_resources()).collect();
+    if tree.is_incomplete || !tree.broken_kinds.is_empty() || nodes.is_empty() || !tree.is_symmetric() {
         return;
     }
     let mut locations: BTreeMap<&str, Vec<(&Doc, &RawLocation)>> = BTreeMap::new();
@@ -44,9 +42,10 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
             report.add(Code::RunsNowhere, doc.file, doc.name_span(), message, Some(help));
         }
         let name = topology.group_of(&doc.name).unwrap_or(&doc.name);
-        match units.get_mut(name) {
-            None => _ = units.insert(name, resource_unit),
-            Some(unit) => unit.merge(&resource_unit),
+        if let Some(unit) = units.get_mut(name) {
+            unit.merge(&resource_unit);
+        } else {
+            units.insert(name, resource_unit);
         }
     }
     for (name, unit) in &units {
@@ -87,28 +86,47 @@ impl<'a> ColocatedUnit<'a> {
     }
 }
 
+/// All units, as a union-find structure.
+struct ColocatedUnits<'a> {
+    by_name: BTreeMap<&'a str, ColocatedUnit<'a>>,
+    /// Maps a merged unit to the unit that now contains it.
+    merged_into: BTreeMap<&'a str, &'a str>,
+}
+
+impl<'a> ColocatedUnits<'a> {
+    /// The name of the unit that now contains this one.
+    fn find_root(&self, name: &str) -> Option<&'a str> {
+        let (mut root, _) = self.by_name.get_key_value(name)?;
+        while let Some(next) = self.merged_into.get(root) {
+            root = next;
+        }
+        Some(root)
+    }
+
+    /// Replaces two units by their union, which takes the name `root`.
+    fn replace(&mut self, absorbed: &'a str, root: &'a str, merged: ColocatedUnit<'a>) {
+        self.merged_into.insert(absorbed, root);
+        self.by_name.insert(root, merged);
+    }
+}
+
 impl<'a> PlacementChecker<'a> {
     /// The nodes that the Locations of the resource, its group, its clone and its bundle allow.
     fn unit_for_resource(&self, resource: &'a str, document: &'a RawResource) -> ColocatedUnit<'a> {
-        let topology = self.topology;
-        let clone = topology.enclosing_clone(resource).map(|(name, _)| name);
-        let names = [Some(resource), topology.group_of(resource), clone, topology.bundle_of(resource)];
-        let locations = || names.iter().flatten().filter_map(|name| self.locations.get(name)).flatten();
+        let mut locations: Vec<(&Doc, &RawLocation)> = Vec::new();
+        for name in self.topology.self_and_containers(resource) {
+            locations.extend(self.locations.get(name).into_iter().flatten());
+        }
         let utilization = document.utilization.iter().flatten();
         let demand =
             utilization.map(|(capacity_name, RawQuantity(amount))| (capacity_name.as_str(), *amount)).collect();
         let mut unit =
             ColocatedUnit { eligible_nodes: BTreeSet::new(), excluded_by: BTreeMap::new(), demand, member_count: 1 };
         for (node_index, (node, _)) in self.nodes.iter().enumerate() {
-            let excludes_node = |location: &RawLocation| match location.strength.unwrap_or(Strength::Required) {
-                Strength::Forbidden => selects_node(&location.nodes, node) == Some(true),
-                Strength::Required => selects_node(&location.nodes, node) == Some(false),
-                Strength::Preferred | Strength::Avoid => false,
-            };
-            // A constraint for one role does not forbid the node for other roles.
-            match locations().find(|(_, location)| location.role.is_none() && excludes_node(location)) {
-                Some((doc, _)) => _ = unit.excluded_by.insert(node_index, doc),
-                None => _ = unit.eligible_nodes.insert(node_index),
+            if let Some((doc, _)) = locations.iter().find(|(_, location)| excludes_node(location, node)) {
+                unit.excluded_by.insert(node_index, doc);
+            } else {
+                unit.eligible_nodes.insert(node_index);
             }
         }
         unit
@@ -126,12 +144,11 @@ impl<'a> PlacementChecker<'a> {
                 None => by_constraint.push((doc, vec![node])),
             }
         }
-        let describe_constraint = |(doc, nodes): &(&Doc, Vec<&str>)| {
+        let mut parts = Vec::new();
+        for (doc, nodes) in by_constraint.iter().take(MAX_LISTED_CONSTRAINTS) {
             let location = report.format_location(doc.file, doc.name_span());
-            format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name)
-        };
-        let mut parts: Vec<String> =
-            by_constraint.iter().take(MAX_LISTED_CONSTRAINTS).map(describe_constraint).collect();
+            parts.push(format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name));
+        }
         if by_constraint.len() > MAX_LISTED_CONSTRAINTS {
             parts.push(format!("and {} more", by_constraint.len() - MAX_LISTED_CONSTRAINTS));
         }
@@ -144,33 +161,30 @@ impl<'a> PlacementChecker<'a> {
 
     /// Describes the capacity of which no allowed node has enough. None: at least one node has enough.
     fn capacity_shortfall(&self, unit: &ColocatedUnit) -> Option<String> {
-        let demand = &unit.demand;
-        let capacity_of = |node_index: &usize, capacity_name: &str| {
-            let capacity = self.nodes[*node_index].1.capacity.as_ref().and_then(|capacity| capacity.get(capacity_name));
-            capacity.map_or(0, |RawQuantity(amount)| *amount)
-        };
-        let has_capacity = |node_index: &usize| {
-            demand.iter().all(|(capacity_name, amount)| *amount <= capacity_of(node_index, capacity_name))
-        };
-        if unit.eligible_nodes.is_empty() || demand.is_empty() || unit.eligible_nodes.iter().any(has_capacity) {
+        if unit.eligible_nodes.is_empty() || unit.eligible_nodes.iter().any(|node| self.has_room(*node, unit)) {
             return None;
         }
-        let max_capacity = |capacity_name: &str| {
-            unit.eligible_nodes.iter().map(|node_index| capacity_of(node_index, capacity_name)).max().unwrap_or(0)
-        };
-        Some(match demand.iter().find(|(capacity_name, amount)| **amount > max_capacity(capacity_name)) {
-            Some((capacity_name, amount)) => {
-                format!(
-                    "{amount} of `{capacity_name}`, of which no node that may run this has more than {}",
-                    max_capacity(capacity_name)
-                )
+        let mut demands = Vec::new();
+        for (name, amount) in &unit.demand {
+            let largest = unit.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
+            if *amount > largest {
+                return Some(format!(
+                    "{amount} of `{name}`, of which no node that may run this has more than {largest}"
+                ));
             }
-            None => {
-                let demands: Vec<String> =
-                    demand.iter().map(|(capacity_name, amount)| format!("{amount} of `{capacity_name}`")).collect();
-                format!("{}, and no node that may run this has all of that", demands.join(" and "))
-            }
-        })
+            demands.push(format!("{amount} of `{name}`"));
+        }
+        Some(format!("{}, and no node that may run this has all of that", demands.join(" and ")))
+    }
+
+    /// Whether the unit fits on the node if nothing else runs there.
+    fn has_room(&self, node_index: usize, unit: &ColocatedUnit) -> bool {
+        unit.demand.iter().all(|(name, amount)| *amount <= self.capacity(node_index, name))
+    }
+
+    fn capacity(&self, node_index: usize, name: &str) -> i64 {
+        let (_, node) = self.nodes[node_index];
+        node.capacity.as_ref().and_then(|capacity| capacity.get(name)).map_or(0, |RawQuantity(amount)| *amount)
     }
 
     fn check_capacity(&self, name: &str, unit: &ColocatedUnit, report: &mut FindingReport) {
@@ -182,82 +196,102 @@ impl<'a> PlacementChecker<'a> {
     }
 
     /// Applies the colocations one after the other. Each joins two units, which may already contain several resources.
-    fn check_colocations(&self, mut units: BTreeMap<&'a str, ColocatedUnit<'a>>, report: &mut FindingReport) {
-        // Maps a joined resource to the unit that now contains it.
-        let mut merged_into: BTreeMap<&str, &str> = BTreeMap::new();
-        let unit_of = |id: &ResourceId| {
-            let cloned = self.topology.enclosing_clone(id.as_str()).map(|(_, clone)| clone.resource.0.as_str());
-            let name = cloned.unwrap_or(id.as_str());
-            self.topology.group_of(name).unwrap_or(name).to_owned()
-        };
+    fn check_colocations(&self, units: BTreeMap<&'a str, ColocatedUnit<'a>>, report: &mut FindingReport) {
+        let mut units = ColocatedUnits { by_name: units, merged_into: BTreeMap::new() };
         for (doc, raw) in self.tree.colocations() {
             for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
-                if pair.node_label.is_some() || !matches!(pair.strength, Strength::Required | Strength::Forbidden) {
-                    continue;
-                }
-                let (a, b) = (&pair.resource.resource, &pair.with.resource);
-                let root_unit = |name: &str| {
-                    let mut name = units.get_key_value(name).map(|(name, _)| *name)?;
-                    while let Some(next) = merged_into.get(name) {
-                        name = next;
-                    }
-                    Some(name)
-                };
-                let (Some(left_name), Some(right_name)) = (root_unit(&unit_of(a)), root_unit(&unit_of(b))) else {
-                    continue;
-                };
-                // Copies of a clone run on several nodes. A resource that runs with a clone needs only one of these
-                // nodes.
-                let has_no_clone = [a, b].iter().all(|id| self.topology.enclosing_clone(id.as_str()).is_none());
-                let (left, right) = (&units[left_name], &units[right_name]);
-                if left_name == right_name || left.eligible_nodes.is_empty() || right.eligible_nodes.is_empty() {
-                    continue;
-                }
-                if pair.strength == Strength::Forbidden {
-                    if has_no_clone && left.eligible_nodes == right.eligible_nodes && left.eligible_nodes.len() == 1 {
-                        let (node, reason) =
-                            (self.node_names(&left.eligible_nodes), self.describe_exclusions(&[left, right], report));
-                        let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
-                        let message = format!("`{a}` must not be with `{b}`, but both may run only on {node}{reason}");
-                        self.report_impossible(doc, message, report);
-                    }
-                    continue;
-                }
-                let mut merged = left.clone();
-                merged.merge(right);
-                if merged.eligible_nodes.is_empty() {
-                    let (nodes_of_a, nodes_of_b) =
-                        (self.node_names(&left.eligible_nodes), self.node_names(&right.eligible_nodes));
-                    let reason = self.describe_exclusions(&[left, right], report);
-                    let message = format!(
-                        "`{a}` must be with `{b}`, but may run only on {nodes_of_a}, and `{b}` on {nodes_of_b}: {reason}"
-                    );
-                    self.report_impossible(doc, message, report);
-                } else if let Some(shortfall) = self.capacity_shortfall(&merged)
-                    && has_no_clone
-                    && self.capacity_shortfall(left).is_none()
-                    && self.capacity_shortfall(right).is_none()
-                {
-                    let message = format!("`{a}` must be with `{b}`, and together they take {shortfall}");
-                    let help = "correct `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
-                    report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
-                } else if has_no_clone {
-                    // Bind the smaller unit to the larger one, so that the way to the unit that contains a resource
-                    // stays short.
-                    let (larger, smaller) = if left.member_count < right.member_count {
-                        (right_name, left_name)
-                    } else {
-                        (left_name, right_name)
-                    };
-                    merged_into.insert(smaller, larger);
-                    units.insert(larger, merged);
+                if pair.node_label.is_none() && matches!(pair.strength, Strength::Required | Strength::Forbidden) {
+                    self.check_colocation(doc, &pair, &mut units, report);
                 }
             }
         }
     }
 
+    /// Checks one `Required` or `Forbidden` pair, and merges the units of a `Required` one.
+    fn check_colocation(
+        &self,
+        doc: &Doc,
+        pair: &Colocation,
+        units: &mut ColocatedUnits<'a>,
+        report: &mut FindingReport,
+    ) {
+        let a = &pair.resource.resource;
+        let b = &pair.with.resource;
+        let Some(left_name) = units.find_root(self.unit_name(a)) else { return };
+        let Some(right_name) = units.find_root(self.unit_name(b)) else { return };
+        let left = &units.by_name[left_name];
+        let right = &units.by_name[right_name];
+        if left_name == right_name || left.eligible_nodes.is_empty() || right.eligible_nodes.is_empty() {
+            return;
+        }
+        // Copies of a clone run on several nodes. A resource that runs with a clone needs only one of these nodes.
+        let has_clone = [a, b].iter().any(|id| self.topology.enclosing_clone(id.as_str()).is_some());
+        if pair.strength == Strength::Forbidden {
+            if !has_clone && left.eligible_nodes == right.eligible_nodes && left.eligible_nodes.len() == 1 {
+                let node = self.node_names(&left.eligible_nodes);
+                let reason = self.describe_exclusions(&[left, right], report);
+                let reason = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
+                let message = format!("`{a}` must not be with `{b}`, but both may run only on {node}{reason}");
+                self.report_impossible(doc, message, report);
+            }
+            return;
+        }
+        let mut merged = left.clone();
+        merged.merge(right);
+        if merged.eligible_nodes.is_empty() {
+            let nodes_of_a = self.node_names(&left.eligible_nodes);
+            let nodes_of_b = self.node_names(&right.eligible_nodes);
+            let reason = self.describe_exclusions(&[left, right], report);
+            let message = format!(
+                "`{a}` must be with `{b}`, but may run only on {nodes_of_a}, and `{b}` on {nodes_of_b}: {reason}"
+            );
+            self.report_impossible(doc, message, report);
+            return;
+        }
+        if has_clone {
+            return;
+        }
+        if let Some(shortfall) = self.capacity_shortfall(&merged)
+            && self.capacity_shortfall(left).is_none()
+            && self.capacity_shortfall(right).is_none()
+        {
+            let message = format!("`{a}` must be with `{b}`, and together they take {shortfall}");
+            let help = "correct `utilization` or `capacity`, or weaken this to `Preferred`".to_owned();
+            report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
+            return;
+        }
+        // Merge the smaller unit into the larger one, so that the path to a root stays short.
+        if left.member_count < right.member_count {
+            units.replace(left_name, right_name, merged);
+        } else {
+            units.replace(right_name, left_name, merged);
+        }
+    }
+
+    /// The name of the unit that a resource, group or clone belongs to before any colocation is applied.
+    fn unit_name<'n>(&self, id: &'n ResourceId) -> &'n str
+    where
+        'a: 'n,
+    {
+        let cloned = self.topology.enclosing_clone(id.as_str()).map(|(_, clone)| clone.resource.0.as_str());
+        let name = cloned.unwrap_or(id.as_str());
+        self.topology.group_of(name).unwrap_or(name)
+    }
+
     fn report_impossible(&self, doc: &Doc, message: String, report: &mut FindingReport) {
         let help = "remove or weaken one of these constraints".to_owned();
         report.add(Code::ImpossibleColocation, doc.file, doc.name_span(), message, Some(help));
+    }
+}
+
+/// Whether a Location rules out a node in every role.
+fn excludes_node(location: &RawLocation, node: &Doc) -> bool {
+    if location.role.is_some() {
+        return false;
+    }
+    match location.strength() {
+        Strength::Forbidden => selects_node(&location.nodes, node) == Some(true),
+        Strength::Required => selects_node(&location.nodes, node) == Some(false),
+        Strength::Preferred | Strength::Avoid => false,
     }
 }

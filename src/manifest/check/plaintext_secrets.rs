@@ -3,12 +3,12 @@
 //! Input → output: a [`DocumentTree`] → findings: parameters whose names suggest a secret, and values that look like a
 //! secret under any name. Messages never contain the values.
 //!
-//! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`sealed`).
+//! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`secret_refs`).
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::schema::raw::RawString;
+use crate::schema::raw::{RawString, has_key};
 
 /// A name with one of these words suggests a secret.
 const SECRET_WORDS: [&str; 11] = [
@@ -34,17 +34,13 @@ const NON_SECRET_WORDS: [&str; 12] =
 
 pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, device) in tree.devices() {
-        let secrets = device.secrets.as_ref();
-        let is_also_secret = |key: &String| secrets.is_some_and(|secrets| secrets.contains_key(key));
-        for (key, value) in device.params.iter().flatten().filter(|(key, _)| !is_also_secret(key)) {
+        for (key, value) in device.params.iter().flatten().filter(|(key, _)| !has_key(&device.secrets, key)) {
             let help = format!("write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`", doc.name);
             check_param(doc, key, value, help, report);
         }
     }
     for (doc, resource) in tree.resources() {
-        let params = resource.params.iter().flatten();
-        let is_also_secret = |key: &String| resource.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(key));
-        for (key, value) in params.filter(|(key, _)| !is_also_secret(key)) {
+        for (key, value) in resource.params.iter().flatten().filter(|(key, _)| !has_key(&resource.secrets, key)) {
             let help = format!(
                 "write `secrets: {{ {key}: {{ file: /etc/hafen/secrets/{} }} }}`, or seal it: `{{ age: … }}`",
                 doc.name
@@ -54,12 +50,12 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     }
     for (doc, cluster) in tree.clusters() {
         let Some(source) = &cluster.source else { continue };
-        let report_to = source.report.as_ref();
+        let forge = source.report.as_ref();
         let deploy_key_help = "use a deploy key (`ssh://`), or git's credential store on the nodes";
         for (path, url, help) in [
             (&["source", "url"][..], &source.url, deploy_key_help),
-            (&["source", "report", "url"], &report_to.and_then(|raw| raw.url.clone()), "`token` names its file"),
-            (&["source", "report", "targetUrl"], &report_to.and_then(|raw| raw.target_url.clone()), "remove it"),
+            (&["source", "report", "url"], &forge.and_then(|raw| raw.url.clone()), "`token` names its file"),
+            (&["source", "report", "targetUrl"], &forge.and_then(|raw| raw.target_url.clone()), "remove it"),
         ] {
             if url.as_deref().is_some_and(has_url_password) {
                 let field = path.last().copied().unwrap_or_default();
@@ -84,10 +80,11 @@ fn check_param(doc: &Doc, key: &str, RawString(value): &RawString, help: String,
 fn is_secret_name(key: &str) -> bool {
     let key = key.to_ascii_lowercase();
     let words: Vec<&str> = key.split(['_', '-', '.']).collect();
-    let is_secret_pair =
-        |is_secret_pair: &[&str]| SECRET_WORD_PAIRS.iter().any(|secret_pair| secret_pair == is_secret_pair);
-    !words.iter().any(|word| NON_SECRET_WORDS.contains(word))
-        && (words.iter().any(|word| SECRET_WORDS.contains(word)) || words.windows(2).any(is_secret_pair))
+    if words.iter().any(|word| NON_SECRET_WORDS.contains(word)) {
+        return false;
+    }
+    words.iter().any(|word| SECRET_WORDS.contains(word))
+        || words.windows(2).any(|pair| SECRET_WORD_PAIRS.contains(&[pair[0], pair[1]]))
 }
 
 /// False for paths, which say where a secret is, and for switches, which say whether there is one.
@@ -103,9 +100,13 @@ fn detect_secret_kind(value: &str) -> Option<&'static str> {
     if has_url_password(value) {
         return Some("an address with a password");
     }
-    let token_prefixes = ["ghp_", "github_pat_", "glpat-", "xoxb-", "AKIA"];
-    let is_token = |word: &str| token_prefixes.iter().any(|prefix| word.starts_with(prefix)) && word.len() >= 20;
-    value.split_whitespace().any(is_token).then_some("an access token")
+    value.split_whitespace().any(is_access_token).then_some("an access token")
+}
+
+/// Whether a word looks like a token of GitHub, GitLab, Slack or AWS.
+fn is_access_token(word: &str) -> bool {
+    let prefixes = ["ghp_", "github_pat_", "glpat-", "xoxb-", "AKIA"];
+    word.len() >= 20 && prefixes.iter().any(|prefix| word.starts_with(prefix))
 }
 
 /// Whether the text contains an address with a password: `SCHEME://USER:PASSWORD@HOST`.

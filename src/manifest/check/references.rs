@@ -4,12 +4,10 @@
 //! resources in two groups or two clones.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::schema::raw::{RawName, RawSelector};
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::schema::raw::{RawExpectation, RawName, RawScenarioStep, RawSelector};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::Kind;
-use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 
 /// The most suggestions for one tree. Each compares with every name, so in a tree full of wrong names they would take
@@ -25,7 +23,10 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     checker.check_connections();
     checker.check_bundles();
     checker.check_files();
-    checker.check_constraints();
+    checker.check_orders();
+    checker.check_colocations();
+    checker.check_tickets();
+    checker.check_locations();
     checker.check_scenarios();
 }
 
@@ -71,12 +72,12 @@ impl<'a> ReferenceChecker<'a, '_> {
             return None;
         }
         self.suggestion_count += 1;
-        let nearest = (self.suggestion_count <= MAX_SUGGESTIONS)
-            .then(|| suggest::closest_match(name, tree.names(kind)))
-            .flatten();
-        let help = match nearest {
-            Some(nearest_name) => Some(format!("did you mean `{nearest_name}`?")),
-            None => tree.names(kind).next().is_none().then(|| format!("there are no documents of kind {kind}")),
+        let help = if tree.names(kind).next().is_none() {
+            Some(format!("there are no documents of kind {kind}"))
+        } else if self.suggestion_count <= MAX_SUGGESTIONS {
+            did_you_mean(name, tree.names(kind))
+        } else {
+            None
         };
         let noun = match kind {
             Kind::Node => "node",
@@ -96,18 +97,45 @@ impl<'a> ReferenceChecker<'a, '_> {
         None
     }
 
+    /// Resolves the name that is written at this path below `spec`.
+    fn resolve_at(&mut self, doc: &Doc, path: &[&str], kind: Kind, name: &RawName) -> Option<&'a Doc> {
+        self.resolve_reference(doc, || doc.span(path), kind, &name.0)
+    }
+
+    /// Resolves the key at the end of this path below `spec`.
+    fn resolve_key(&mut self, doc: &Doc, path: &[&str], kind: Kind) {
+        if let Some(name) = path.last() {
+            self.resolve_reference(doc, || doc.key_span(path), kind, name);
+        }
+    }
+
+    /// Resolves each name in the list at this path below `spec`.
+    fn resolve_list(&mut self, doc: &Doc, path: &[&str], kind: Kind, names: &[RawName]) {
+        for (index, name) in names.iter().enumerate() {
+            self.resolve_reference(doc, || doc.span(&[path, &[&index.to_string()]].concat()), kind, &name.0);
+        }
+    }
+
+    /// The last group that lists each resource.
+    fn group_by_member(&self) -> BTreeMap<&'a str, &'a str> {
+        let mut groups = BTreeMap::new();
+        for (doc, group) in self.tree.groups() {
+            for member in &group.members {
+                groups.insert(member.0.as_str(), doc.name.as_str());
+            }
+        }
+        groups
+    }
+
     fn check_nodes_and_devices(&mut self) {
         for (doc, node) in self.tree.nodes() {
             for (level_index, level) in node.fencing.iter().flatten().enumerate() {
-                for (device_index, device) in level.iter().enumerate() {
-                    let span = || doc.span(&["fencing", &level_index.to_string(), &device_index.to_string()]);
-                    self.resolve_reference(doc, span, Kind::FencingDevice, &device.0);
-                }
+                self.resolve_list(doc, &["fencing", &level_index.to_string()], Kind::FencingDevice, level);
             }
         }
         for (doc, device) in self.tree.devices() {
             for node in device.targets.iter().flat_map(BTreeMap::keys) {
-                self.resolve_reference(doc, || doc.key_span(&["targets", node]), Kind::Node, node);
+                self.resolve_key(doc, &["targets", node], Kind::Node);
             }
         }
     }
@@ -115,22 +143,15 @@ impl<'a> ReferenceChecker<'a, '_> {
     fn check_files(&mut self) {
         for (doc, files) in self.tree.files() {
             if let Some(RawSelector::Names(names)) = &files.nodes {
-                for (index, node) in names.iter().enumerate() {
-                    self.resolve_reference(doc, || doc.span(&["nodes", &index.to_string()]), Kind::Node, &node.0);
-                }
+                self.resolve_list(doc, &["nodes"], Kind::Node, names);
             }
-            let span = || doc.span(&["resource"]);
-            let referenced =
-                files.resource.as_ref().and_then(|name| self.resolve_reference(doc, span, Kind::Resource, &name.0));
-            if let Some(referenced) = referenced.filter(|referenced| referenced.kind != Kind::Resource) {
+            if let Some(name) = &files.resource
+                && let Some(referenced) = self.resolve_at(doc, &["resource"], Kind::Resource, name)
+                && referenced.kind != Kind::Resource
+            {
                 let message = format!("`{}` is a {}; files belong to a Resource", referenced.name, referenced.kind);
-                self.report.add(
-                    Code::WrongReference,
-                    doc.file,
-                    span(),
-                    message,
-                    Some("name the Resource in it".into()),
-                );
+                let help = "name the Resource in it".to_owned();
+                self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, Some(help));
             }
         }
     }
@@ -139,11 +160,11 @@ impl<'a> ReferenceChecker<'a, '_> {
         let mut first_group: BTreeMap<&str, &Doc> = BTreeMap::new();
         for (doc, group) in self.tree.groups() {
             for (member_index, member) in group.members.iter().enumerate() {
-                let span = || doc.span(&["members", &member_index.to_string()]);
-                let Some(referenced) = self.resolve_reference(doc, span, Kind::Resource, &member.0) else { continue };
+                let path = ["members", &member_index.to_string()];
+                let Some(referenced) = self.resolve_at(doc, &path, Kind::Resource, member) else { continue };
                 if referenced.kind != Kind::Resource {
                     let message = format!("`{}` is a {}; members of groups are resources", member.0, referenced.kind);
-                    self.report.add(Code::WrongReference, doc.file, span(), message, None);
+                    self.report.add(Code::WrongReference, doc.file, doc.span(&path), message, None);
                 }
                 let Some(first) = first_group.insert(&member.0, doc) else { continue };
                 let message = if first.name == doc.name {
@@ -151,18 +172,20 @@ impl<'a> ReferenceChecker<'a, '_> {
                 } else {
                     format!("`{}` is already a member of the group `{}`", member.0, first.name)
                 };
-                self.report.add(Code::InTwoGroups, doc.file, span(), message, Some("keep one of the two".into()));
+                self.report.add(
+                    Code::InTwoGroups,
+                    doc.file,
+                    doc.span(&path),
+                    message,
+                    Some("keep one of the two".into()),
+                );
             }
         }
     }
 
     fn check_clones(&mut self) {
         let mut first_clone: BTreeMap<&str, &str> = BTreeMap::new();
-        let group_by_member: BTreeMap<&str, &str> = self
-            .tree
-            .groups()
-            .flat_map(|(doc, group)| group.members.iter().map(|member| (member.0.as_str(), doc.name.as_str())))
-            .collect();
+        let group_by_member = self.group_by_member();
         for (doc, clone) in self.tree.clones() {
             let name = clone.resource.0.as_str();
             let span = doc.span(&["resource"]);
@@ -202,8 +225,7 @@ impl<'a> ReferenceChecker<'a, '_> {
             self.check_primitive(doc, &["inside"], &name.0);
             // The chain has at most as many steps as there are resources with `inside`. If it meets this resource
             // again, there is a cycle.
-            let containers =
-                std::iter::successors(Some(name.0.as_str()), |containers| container_of.get(containers).copied());
+            let containers = std::iter::successors(Some(name.0.as_str()), |inner| container_of.get(inner).copied());
             if containers.take(container_of.len()).any(|outer| outer == doc.name) {
                 let message = format!("`{}` would run inside of itself", doc.name);
                 self.report.add(Code::SelfReference, doc.file, doc.span(&["inside"]), message, None);
@@ -223,64 +245,78 @@ impl<'a> ReferenceChecker<'a, '_> {
     }
 
     fn check_bundles(&mut self) {
-        let group_by_member: BTreeMap<&str, &str> = self
-            .tree
-            .groups()
-            .flat_map(|(doc, group)| group.members.iter().map(|member| (member.0.as_str(), doc.name.as_str())))
-            .collect();
+        let group_by_member = self.group_by_member();
         let mut bundle_by_resource: BTreeMap<&str, &str> = BTreeMap::new();
         for (doc, bundle) in self.tree.bundles() {
             let Some(name) = &bundle.resource else { continue };
             self.check_primitive(doc, &["resource"], &name.0);
-            let first = bundle_by_resource.insert(&name.0, &doc.name);
-            let first = first.map(|first| format!("inside of the bundle `{first}`"));
-            let group = group_by_member.get(name.0.as_str()).map(|group| format!("a member of the group `{group}`"));
-            if let Some(description) = first.or(group) {
-                let message = format!("`{}` is already {description}", name.0);
-                self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, None);
-            }
+            let description = if let Some(first) = bundle_by_resource.insert(&name.0, &doc.name) {
+                format!("inside of the bundle `{first}`")
+            } else if let Some(group) = group_by_member.get(name.0.as_str()) {
+                format!("a member of the group `{group}`")
+            } else {
+                continue;
+            };
+            let message = format!("`{}` is already {description}", name.0);
+            self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, None);
         }
     }
 
     /// Whether this is the name of a node inside a bundle's container.
     fn is_bundle_node(&self, name: &str) -> bool {
-        let bundle =
-            name.rsplit_once('-').filter(|(_, number)| number.parse::<u32>().is_ok()).map(|(bundle, _)| bundle);
-        bundle.is_some_and(|bundle| self.tree.bundles().any(|(doc, _)| doc.name == bundle))
+        let Some((bundle, number)) = name.rsplit_once('-') else { return false };
+        number.parse::<u32>().is_ok() && self.tree.bundles().any(|(doc, _)| doc.name == bundle)
     }
 
-    fn check_constraints(&mut self) {
-        let check_resource = |checker: &mut Self, doc: &Doc, path: &[&str], name: &RawName| {
-            checker.resolve_reference(doc, || doc.span(path), Kind::Resource, &name.0);
-        };
+    fn check_orders(&mut self) {
         for (doc, order) in self.tree.orders() {
             if let Some(first) = &order.first {
-                first.resource.iter().for_each(|name| check_resource(self, doc, &["first", "resource"], name));
-                for (index, name) in first.any_of.iter().flatten().enumerate() {
-                    check_resource(self, doc, &["first", "anyOf", &index.to_string()], name);
+                if let Some(name) = &first.resource {
+                    self.resolve_at(doc, &["first", "resource"], Kind::Resource, name);
                 }
+                self.resolve_list(
+                    doc,
+                    &["first", "anyOf"],
+                    Kind::Resource,
+                    first.any_of.as_deref().unwrap_or_default(),
+                );
             }
-            order.then.iter().for_each(|then| check_resource(self, doc, &["then", "resource"], &then.resource));
-            let sets = order.sets.iter().flatten().map(|set| &set.members);
-            self.check_set_members(doc, sets);
+            if let Some(then) = &order.then {
+                self.resolve_at(doc, &["then", "resource"], Kind::Resource, &then.resource);
+            }
+            for (index, set) in order.sets.iter().flatten().enumerate() {
+                self.resolve_list(doc, &["sets", &index.to_string(), "members"], Kind::Resource, &set.members);
+            }
         }
+    }
+
+    fn check_colocations(&mut self) {
         for (doc, colocation) in self.tree.colocations() {
-            colocation.resource.iter().for_each(|name| check_resource(self, doc, &["resource"], name));
-            colocation.with.iter().for_each(|with| check_resource(self, doc, &["with", "resource"], &with.resource));
-            let sets = colocation.sets.iter().flatten().map(|set| &set.members);
-            self.check_set_members(doc, sets);
-        }
-        for (doc, ticket) in self.tree.tickets() {
-            for (index, name) in ticket.resources.iter().enumerate() {
-                check_resource(self, doc, &["resources", &index.to_string()], name);
+            if let Some(name) = &colocation.resource {
+                self.resolve_at(doc, &["resource"], Kind::Resource, name);
+            }
+            if let Some(with) = &colocation.with {
+                self.resolve_at(doc, &["with", "resource"], Kind::Resource, &with.resource);
+            }
+            for (index, set) in colocation.sets.iter().flatten().enumerate() {
+                self.resolve_list(doc, &["sets", &index.to_string(), "members"], Kind::Resource, &set.members);
             }
         }
+    }
+
+    fn check_tickets(&mut self) {
+        for (doc, ticket) in self.tree.tickets() {
+            self.resolve_list(doc, &["resources"], Kind::Resource, &ticket.resources);
+        }
+    }
+
+    fn check_locations(&mut self) {
         for (doc, location) in self.tree.locations() {
-            check_resource(self, doc, &["resource"], &location.resource);
-            if let RawSelector::Names(names) = &location.nodes {
-                let nodes = names.iter().enumerate().filter(|(_, node)| !self.is_bundle_node(&node.0));
-                for (index, node) in nodes.collect::<Vec<_>>() {
-                    self.resolve_reference(doc, || doc.span(&["nodes", &index.to_string()]), Kind::Node, &node.0);
+            self.resolve_at(doc, &["resource"], Kind::Resource, &location.resource);
+            let RawSelector::Names(names) = &location.nodes else { continue };
+            for (index, node) in names.iter().enumerate() {
+                if !self.is_bundle_node(&node.0) {
+                    self.resolve_at(doc, &["nodes", &index.to_string()], Kind::Node, node);
                 }
             }
         }
@@ -290,85 +326,51 @@ impl<'a> ReferenceChecker<'a, '_> {
         let link_count =
             self.tree.nodes().map(|(_, node)| node.addresses.as_ref().map_or(0, Vec::len)).max().unwrap_or(0);
         for (doc, scenario) in self.tree.scenarios() {
-            for (step_index, step) in scenario.steps.iter().enumerate() {
-                let step_key = step_index.to_string();
-                let names = [
-                    ("nodeDown", Kind::Node, &step.node_down),
-                    ("nodeUp", Kind::Node, &step.node_up),
-                    ("deviceDown", Kind::FencingDevice, &step.device_down),
-                    ("deviceUp", Kind::FencingDevice, &step.device_up),
-                ];
-                for (field, kind, names) in names {
-                    for (index, name) in names.iter().flatten().enumerate() {
-                        self.resolve_reference(
-                            doc,
-                            || doc.span(&["steps", &step_key, field, &index.to_string()]),
-                            kind,
-                            &name.0,
-                        );
-                    }
-                }
-                for (field, numbers) in [("linkDown", &step.link_down), ("linkUp", &step.link_up)] {
-                    for (index, link) in
-                        numbers.iter().flatten().enumerate().filter(|(_, link)| **link as usize >= link_count)
-                    {
-                        let span = doc.span(&["steps", &step_key, field, &index.to_string()]);
-                        let help =
-                            Some(format!("link 0 is the network of the first addresses; there are {link_count}"));
-                        self.report.add(
-                            Code::UnknownReference,
-                            doc.file,
-                            span,
-                            format!("there is no link {link}"),
-                            help,
-                        );
-                    }
-                }
-                for node in step.attributes.iter().flatten().map(|(node, _)| node) {
-                    self.resolve_reference(
-                        doc,
-                        || doc.key_span(&["steps", &step_key, "attributes", node]),
-                        Kind::Node,
-                        node,
-                    );
-                }
-                for (index, failing) in step.fail.iter().flatten().enumerate() {
-                    let span = |field: &str| doc.span(&["steps", &step_key, "fail", &index.to_string(), field]);
-                    self.resolve_reference(doc, || span("resource"), Kind::Resource, &failing.resource.0);
-                    self.resolve_reference(doc, || span("node"), Kind::Node, &failing.node.0);
-                }
+            for (index, step) in scenario.steps.iter().enumerate() {
+                self.check_step(doc, &index.to_string(), step, link_count);
             }
-            let expect = &scenario.expect;
-            for (field, placements) in [("placed", &expect.placed), ("promoted", &expect.promoted)] {
-                for (resource, nodes) in placements.iter().flatten() {
-                    self.resolve_reference(
-                        doc,
-                        || doc.key_span(&["expect", field, resource]),
-                        Kind::Resource,
-                        resource,
-                    );
-                    for (index, node) in nodes.iter().enumerate() {
-                        let span = || doc.span(&["expect", field, resource, &index.to_string()]);
-                        self.resolve_reference(doc, span, Kind::Node, &node.0);
-                    }
-                }
-            }
-            for (field, kind, names) in
-                [("homeless", Kind::Resource, &expect.homeless), ("fenced", Kind::Node, &expect.fenced)]
-            {
-                for (index, name) in names.iter().flatten().enumerate() {
-                    self.resolve_reference(doc, || doc.span(&["expect", field, &index.to_string()]), kind, &name.0);
-                }
-            }
+            self.check_expectation(doc, &scenario.expect);
         }
     }
 
-    fn check_set_members<'n>(&mut self, doc: &Doc, sets: impl Iterator<Item = &'n Vec<RawName>>) {
-        for (set_index, members) in sets.enumerate() {
-            for (member_index, name) in members.iter().enumerate() {
-                let span = || doc.span(&["sets", &set_index.to_string(), "members", &member_index.to_string()]);
-                self.resolve_reference(doc, span, Kind::Resource, &name.0);
+    fn check_step(&mut self, doc: &Doc, step_index: &str, step: &RawScenarioStep, link_count: usize) {
+        let name_lists = [
+            ("nodeDown", Kind::Node, &step.node_down),
+            ("nodeUp", Kind::Node, &step.node_up),
+            ("deviceDown", Kind::FencingDevice, &step.device_down),
+            ("deviceUp", Kind::FencingDevice, &step.device_up),
+        ];
+        for (field, kind, names) in name_lists {
+            self.resolve_list(doc, &["steps", step_index, field], kind, names.as_deref().unwrap_or_default());
+        }
+        for (field, links) in [("linkDown", &step.link_down), ("linkUp", &step.link_up)] {
+            for (index, link) in links.iter().flatten().enumerate() {
+                if *link as usize >= link_count {
+                    let span = doc.span(&["steps", step_index, field, &index.to_string()]);
+                    let message = format!("there is no link {link}");
+                    let help = format!("link 0 is the network of the first addresses; there are {link_count}");
+                    self.report.add(Code::UnknownReference, doc.file, span, message, Some(help));
+                }
             }
         }
+        for node in step.attributes.iter().flat_map(BTreeMap::keys) {
+            self.resolve_key(doc, &["steps", step_index, "attributes", node], Kind::Node);
+        }
+        for (index, failing) in step.fail.iter().flatten().enumerate() {
+            let index = index.to_string();
+            self.resolve_at(doc, &["steps", step_index, "fail", &index, "resource"], Kind::Resource, &failing.resource);
+            self.resolve_at(doc, &["steps", step_index, "fail", &index, "node"], Kind::Node, &failing.node);
+        }
+    }
+
+    fn check_expectation(&mut self, doc: &Doc, expect: &RawExpectation) {
+        for (field, placements) in [("placed", &expect.placed), ("promoted", &expect.promoted)] {
+            for (resource, nodes) in placements.iter().flatten() {
+                self.resolve_key(doc, &["expect", field, resource], Kind::Resource);
+                self.resolve_list(doc, &["expect", field, resource], Kind::Node, nodes);
+            }
+        }
+        self.resolve_list(doc, &["expect", "homeless"], Kind::Resource, expect.homeless.as_deref().unwrap_or_default());
+        self.resolve_list(doc, &["expect", "fenced"], Kind::Node, expect.fenced.as_deref().unwrap_or_default());
     }
 }

@@ -16,19 +16,10 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
             let message = format!("`inside: {}` is planned for, but not run", container.0);
             report.add(Code::PlannedOnly, doc.file, doc.span(&["inside"]), message, None);
         }
-        let sections = [
-            ("params", resource.params.as_ref().is_some_and(|params| !params.is_empty())),
-            ("secrets", resource.secrets.as_ref().is_some_and(|secrets| !secrets.is_empty())),
-        ];
-        for (section, _) in sections
-            .into_iter()
-            .filter(|(_, is_set)| *is_set && resource.agent.starts_with("systemd:") && !resource.has_file_set())
-        {
-            let help = format!("remove `{section}`; configure the unit with a drop-in");
-            let span = doc.key_span(&[section]);
-            report.add(Code::NoEffect, doc.file, span, "systemd units take no parameters", Some(help));
+        if resource.is_systemd_unit() {
+            check_systemd_params(doc, resource, report);
+            check_systemd_depth(doc, resource, report);
         }
-        check_systemd_depth(doc, resource, report);
     }
     for (doc, group) in tree.groups() {
         check_inheritable_fields(doc, &[], &group.inherited(), report);
@@ -45,7 +36,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
     for (doc, bundle) in tree.bundles() {
         check_inheritable_fields(doc, &[], &bundle.inherited(), report);
-        self::check_bundle(doc, bundle, tree, report);
+        check_bundle(doc, bundle, tree, report);
     }
     for (doc, cluster) in tree.clusters() {
         if let Some(defaults) = &cluster.defaults {
@@ -57,54 +48,75 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
 fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut FindingReport) {
     for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
         let name_text = name.to_string();
-        let path = |field| [prefix, &["operations", name_text.as_str(), field]].concat();
-        check_not_zero(doc, &path("timeout"), operation.timeout, report);
+        let operation_path = [prefix, &["operations", &name_text]].concat();
+        check_not_zero(doc, &child_path(&operation_path, "timeout"), operation.timeout, report);
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         if operation.interval.is_some_and(|interval| !interval.0.is_zero()) && !is_recurring {
             let message = format!("`{name}` is not repeated, so `interval` has no effect");
-            let span = doc.key_span(&path("interval"));
+            let span = doc.key_span(&child_path(&operation_path, "interval"));
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
         if is_recurring {
-            check_depth(doc, &path("depth"), operation.depth, report);
+            check_depth(doc, &child_path(&operation_path, "depth"), operation.depth, report);
         } else if operation.depth.is_some() {
             let message = format!("only monitors have a depth, so `depth` of `{name}` has no effect");
-            let span = doc.key_span(&path("depth"));
+            let span = doc.key_span(&child_path(&operation_path, "depth"));
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
     }
     if let Some(deep) = inherited.operations.and_then(|operations| operations.monitor_deep.as_ref()) {
-        let path = |field| [prefix, &["operations", "monitorDeep", field]].concat();
-        check_not_zero(doc, &path("timeout"), deep.timeout, report);
-        check_depth(doc, &path("depth"), deep.depth, report);
+        let operation_path = [prefix, &["operations", "monitorDeep"]].concat();
+        check_not_zero(doc, &child_path(&operation_path, "timeout"), deep.timeout, report);
+        check_depth(doc, &child_path(&operation_path, "depth"), deep.depth, report);
         if deep.on_fail.is_some() {
             let message = "a failure of `monitorDeep` counts as one of `monitor`, so its `onFail` has no effect";
             let help = "write `onFail` for `monitor`".to_owned();
-            report.add(Code::NoEffect, doc.file, doc.key_span(&path("onFail")), message, Some(help));
+            report.add(
+                Code::NoEffect,
+                doc.file,
+                doc.key_span(&child_path(&operation_path, "onFail")),
+                message,
+                Some(help),
+            );
         }
     }
     if inherited.requires == Some(Requires::Unfencing) {
-        let span = doc.span(&[prefix, &["requires"]].concat());
+        let span = doc.span(&child_path(prefix, "requires"));
         let message = "`requires: Unfencing` is planned but not run by this version";
         let help = "write `requires: Fencing` and give the nodes a device that cuts power".to_owned();
         report.add(Code::PlannedUnfencing, doc.file, span, message, Some(help));
     }
 }
 
+fn child_path<'a>(path: &[&'a str], field: &'a str) -> Vec<&'a str> {
+    [path, &[field]].concat()
+}
+
+/// Reports parameters and secrets of a systemd unit that has no templates to read them.
+fn check_systemd_params(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
+    if resource.has_file_set() {
+        return;
+    }
+    for section in ["params", "secrets"] {
+        if !doc.root.entries_at(&["spec", section]).is_empty() {
+            let help = format!("remove `{section}`; configure the unit with a drop-in");
+            let span = doc.key_span(&[section]);
+            report.add(Code::NoEffect, doc.file, span, "systemd units take no parameters", Some(help));
+        }
+    }
+}
+
 /// Reports the depths that the document of a systemd unit sets. Inherited ones may be meant for other resources.
 fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
-    let Some(operations) = resource.operations.as_ref().filter(|_| resource.agent.starts_with("systemd:")) else {
-        return;
-    };
-    let has_monitor_depth =
-        operations.monitor.as_ref().is_some_and(|has_monitor_depth| has_monitor_depth.depth.is_some());
-    let depth_fields: [(bool, &[&str]); 2] = [
-        (has_monitor_depth, &["operations", "monitor", "depth"]),
-        (operations.monitor_deep.is_some(), &["operations", "monitorDeep"]),
-    ];
-    for (_, path) in depth_fields.into_iter().filter(|(is_set, _)| *is_set) {
-        let message = "a systemd unit is running or not: there is nothing deeper to look at";
-        report.add(Code::NoEffect, doc.file, doc.key_span(path), message, Some("remove it".into()));
+    let Some(operations) = &resource.operations else { return };
+    let message = "a systemd unit is running or not: there is nothing deeper to look at";
+    if operations.monitor.as_ref().is_some_and(|monitor| monitor.depth.is_some()) {
+        let span = doc.key_span(&["operations", "monitor", "depth"]);
+        report.add(Code::NoEffect, doc.file, span, message, Some("remove it".into()));
+    }
+    if operations.monitor_deep.is_some() {
+        let span = doc.key_span(&["operations", "monitorDeep"]);
+        report.add(Code::NoEffect, doc.file, span, message, Some("remove it".into()));
     }
 }
 
@@ -146,15 +158,16 @@ fn check_bundle(doc: &Doc, bundle: &RawBundle, tree: &DocumentTree, report: &mut
         report.add(Code::ContradictingFields, doc.file, doc.span(&["resource"]), message, Some(help));
     }
     let container = &bundle.container;
-    let replicas = container.replicas.or(container.promoted).unwrap_or(1);
+    let replicas = container.replicas();
     if container.promoted.is_some_and(|promoted| promoted > replicas) {
         let message = format!("no more than {replicas} replicas can be promoted");
         report.add(Code::NoEffect, doc.file, doc.span(&["container", "promoted"]), message, None);
     }
     let id = ResourceId::new(doc.name.as_str());
     for (part, name) in crate::resolve::resolve_bundle(bundle, 0).parts(&id) {
-        let other = tree.find(Kind::Resource, name.as_str()).filter(|_| part != BundlePart::Inner);
-        if let Some(other) = other {
+        if part != BundlePart::Inner
+            && let Some(other) = tree.find(Kind::Resource, name.as_str())
+        {
             let location = report.format_location(other.file, other.name_span());
             let message =
                 format!("a part of the bundle `{}` is called `{name}`, a name that is taken at {location}", doc.name);
@@ -171,7 +184,10 @@ fn check_clone_counts(doc: &Doc, clone: &RawClone, report: &mut FindingReport) {
         let help = "add `globallyUnique: true`, or remove `perNode`".to_owned();
         report.add(Code::NoEffect, doc.file, doc.span(&["perNode"]), message, Some(help));
     }
-    if let Some(max) = clone.max.filter(|max| clone.per_node.is_some_and(|per_node| per_node > *max)) {
+    if let Some(max) = clone.max
+        && clone.per_node.is_some()
+        && per_node > max
+    {
         let message = format!("`perNode: {per_node}` is more than `max: {max}`");
         report.add(Code::NoEffect, doc.file, doc.span(&["perNode"]), message, None);
     }

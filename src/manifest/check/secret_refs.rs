@@ -8,19 +8,14 @@
 //! that in `status`.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::schema::raw::{RawSecret, RawSops};
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::schema::raw::{RawSecret, RawSops, RawString, has_key};
 use crate::sops::{self, SopsError, SopsFile};
 use crate::yaml::tree::SourceSpan;
 use crate::{SourceFile, armor};
-use hafen_model::text::suggest;
-use hafen_model::{AgeSecret, DeviceId, Digest, Origin, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec};
+use hafen_model::{AgeSecret, DeviceId, Digest, ResourceId, SecretRef, SecretRefs, SopsSecret, SopsText, Spec};
 use std::collections::BTreeMap;
 use std::sync::Arc;
-
-const FILE_START_SPAN: SourceSpan =
-    SourceSpan { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, provenance_id: 0 };
 
 /// All well-formed secrets of the documents.
 #[derive(Debug, Default)]
@@ -57,20 +52,14 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
                 files[file_index].path
             );
             let message = "this file is named like one of SOPS, but nothing in it is encrypted";
-            report.add(Code::SopsNotEncrypted, file_index, FILE_START_SPAN, message, Some(help));
+            report.add(Code::SopsNotEncrypted, file_index, SourceSpan::FILE_START, message, Some(help));
         }
     }
     let mut resolved = ResolvedSecrets::default();
     for (doc, raw) in tree.resources() {
         let secrets = resolver.resolve_all(doc, raw.secrets.as_ref(), report);
         resolved.resources.insert(ResourceId::new(doc.name.as_str()), secrets);
-        for key in raw.params.iter().flat_map(BTreeMap::keys) {
-            if raw.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(key)) {
-                let (span, message) =
-                    (doc.key_span(&["params", key]), format!("`{key}` is in `params` and in `secrets`"));
-                report.add(Code::ContradictingFields, doc.file, span, message, Some("keep the secret".into()));
-            }
-        }
+        check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
     }
     for (doc, raw) in tree.files() {
         resolved.files.insert(doc.name.clone(), resolver.resolve_all(doc, raw.secrets.as_ref(), report));
@@ -80,6 +69,31 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
         resolved.devices.insert(DeviceId::new(doc.name.as_str()), secrets);
     }
     resolved
+}
+
+/// Reports names that are in both `params` and `secrets`.
+pub fn check_params_are_not_secrets(
+    doc: &Doc,
+    params: &Option<BTreeMap<String, RawString>>,
+    secrets: &Option<BTreeMap<String, RawSecret>>,
+    report: &mut FindingReport,
+) {
+    for key in params.iter().flat_map(BTreeMap::keys) {
+        if has_key(secrets, key) {
+            let span = doc.key_span(&["params", key]);
+            let message = format!("`{key}` is in `params` and in `secrets`");
+            report.add(Code::ContradictingFields, doc.file, span, message, Some("keep the secret".into()));
+        }
+    }
+}
+
+/// The finding for a `sops` reference that cannot be resolved.
+struct SopsReferenceError {
+    code: Code,
+    /// The field of the reference that the finding points at: `file` or `key`.
+    field: &'static str,
+    message: String,
+    help: String,
 }
 
 struct SecretResolver<'a> {
@@ -93,14 +107,17 @@ struct ParsedSopsFile {
     document: Arc<hafen_model::SopsDocument>,
 }
 
+impl ParsedSopsFile {
+    fn parse(source: &SourceFile) -> Result<Arc<Self>, SopsError> {
+        let file = sops::parse_file(source)?;
+        Ok(Arc::new(Self { document: Arc::new(file.document.clone()), file }))
+    }
+}
+
 impl SecretResolver<'_> {
     fn load_sops_file(&mut self, file_index: usize) -> Result<Arc<ParsedSopsFile>, SopsError> {
         let file = self.files[file_index];
-        let parse = || {
-            sops::parse_file(file)
-                .map(|file| Arc::new(ParsedSopsFile { document: Arc::new(file.document.clone()), file }))
-        };
-        self.sops_cache.entry(file_index).or_insert_with(parse).clone()
+        self.sops_cache.entry(file_index).or_insert_with(|| ParsedSopsFile::parse(file)).clone()
     }
 
     fn resolve_all(
@@ -128,7 +145,13 @@ impl SecretResolver<'_> {
         match (&raw.file, &raw.age, &raw.sops) {
             (Some(file), None, None) => Some(SecretRef::File { file: file.clone() }),
             (None, Some(text), None) => self.resolve_age(doc, name, text, report),
-            (None, None, Some(raw)) => self.resolve_sops(doc, name, raw, report),
+            (None, None, Some(raw)) => match self.resolve_sops(doc, name, raw) {
+                Ok(secret) => Some(SecretRef::Sops(secret)),
+                Err(SopsReferenceError { code, field, message, help }) => {
+                    report.add(code, doc.file, doc.span(&["secrets", name, "sops", field]), message, Some(help));
+                    None
+                }
+            },
             (None, None, None) => {
                 let help = "write `{ file: PATH }`, `{ age: … }` or `{ sops: { file: …, key: … } }`".to_owned();
                 let message = format!("the secret `{name}` is not said");
@@ -151,7 +174,7 @@ impl SecretResolver<'_> {
                 let armor = armor::normalize(text);
                 let digest = Digest::of(armor.as_bytes());
                 Some(SecretRef::Age(AgeSecret {
-                    at: self.origin(doc, span),
+                    at: span.origin(self.files, doc.file),
                     ciphertext_digest: digest,
                     recipients,
                     armor,
@@ -165,92 +188,69 @@ impl SecretResolver<'_> {
         }
     }
 
-    fn resolve_sops(&mut self, doc: &Doc, name: &str, raw: &RawSops, report: &mut FindingReport) -> Option<SecretRef> {
-        let path = ["secrets", name, "sops", "file"];
-        let mut report_error = |code, key: &str, message: String, help: String| {
-            let span = doc.span(&[path[0], path[1], path[2], key]);
-            report.add(code, doc.file, span, message, Some(help));
-            None
-        };
-        let source_file = doc.span(&path).file_or(doc.file);
-        let from_file = self.files.get(source_file).map_or("", |file| file.path.as_str());
-        let Some(file_index) = resolve_relative(from_file, &raw.file)
-            .and_then(|path| self.files.iter().position(|file| file.path == path))
-        else {
-            let sops_paths: Vec<String> = self
-                .files
-                .iter()
-                .filter(|file| sops::is_sops_file(file))
-                .map(|file| relative_path(from_file, &file.path))
-                .collect();
-            let help =
-                match (suggest::closest_match(&raw.file, sops_paths.iter().map(String::as_str)), sops_paths.as_slice())
-                {
-                    (Some(nearest), _) => format!("did you mean `{nearest}`?"),
-                    (None, []) => {
-                        "there is no SOPS file: YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`".to_owned()
-                    }
-                    (None, _) => "the path is seen from the file that it is written in".to_owned(),
-                };
-            return report_error(Code::BadSops, "file", format!("there is no file `{}` here", raw.file), help);
-        };
-        let parsed = match self.load_sops_file(file_index) {
-            Ok(parsed) => parsed,
-            Err(SopsError::NotEncrypted) => {
-                let help = format!("encrypt it: `sops encrypt --in-place {}`", raw.file);
-                return report_error(
-                    Code::SopsNotEncrypted,
-                    "file",
-                    format!("nothing in `{}` is encrypted", raw.file),
-                    help,
-                );
-            }
-            Err(reason) => {
-                let help = "encrypt it for the nodes: `sops encrypt --age RECIPIENT,…`".to_owned();
-                return report_error(Code::BadSops, "file", format!("`{}` cannot be used: {reason}", raw.file), help);
-            }
-        };
+    fn resolve_sops(&mut self, doc: &Doc, name: &str, raw: &RawSops) -> Result<SopsSecret, SopsReferenceError> {
+        let manifest_path = doc.span(&["secrets", name, "sops", "file"]).origin(self.files, doc.file).file;
+        let file_index = self.find_sops_file(&manifest_path, &raw.file)?;
+        let parsed = self.load_sops_file(file_index).map_err(|error| unusable_file_error(&raw.file, &error))?;
+        let path = &self.files[file_index].path;
         let values = &parsed.file.document.values;
         let mut matching = values.iter().zip(&parsed.file.spans).filter(|(value, _)| value.key == raw.key);
-        match (matching.next(), matching.next()) {
-            (None, _) => {
-                let keys: Vec<&str> = values.iter().map(|value| value.key.as_str()).collect();
-                let help = match suggest::closest_match(&raw.key, keys.iter().copied()) {
-                    Some(nearest) => format!("did you mean `{nearest}`?"),
-                    None => format!("its values are {}", abbreviated_list(&keys)),
-                };
-                report_error(Code::BadSops, "key", format!("`{}` has no value `{}`", raw.file, raw.key), help)
-            }
-            (Some(_), Some(_)) => {
-                let help = "give the keys names without dots".to_owned();
-                report_error(Code::BadSops, "key", format!("`{}` names two values of `{}`", raw.key, raw.file), help)
-            }
-            (Some((value, span)), None) => match &value.text {
-                SopsText::Clear(_) => {
-                    let help = "a rule of `.sops.yaml` leaves it in clear, such as `unencrypted_suffix`".to_owned();
-                    let location = format!("{}:{}:{}", self.files[file_index].path, span.line, span.column);
-                    report_error(
-                        Code::SopsNotEncrypted,
-                        "key",
-                        format!("the value `{}` is not encrypted ({location})", raw.key),
-                        help,
-                    )
-                }
-                SopsText::Sealed(text) => Some(SecretRef::Sops(SopsSecret {
-                    at: self.origin(doc, doc.span(&["secrets", name, "sops", "key"])),
-                    ciphertext_digest: Digest::of(text.as_bytes()),
-                    file: self.files[file_index].path.clone(),
-                    key: raw.key.clone(),
-                    document: Some(parsed.document.clone()),
-                })),
-            },
+        let Some((value, span)) = matching.next() else {
+            let keys: Vec<&str> = values.iter().map(|value| value.key.as_str()).collect();
+            let message = format!("`{}` has no value `{}`", raw.file, raw.key);
+            let help = did_you_mean(&raw.key, keys.iter().copied())
+                .unwrap_or_else(|| format!("its values are {}", abbreviated_list(&keys)));
+            return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
+        };
+        if matching.next().is_some() {
+            let message = format!("`{}` names two values of `{}`", raw.key, raw.file);
+            let help = "give the keys names without dots".to_owned();
+            return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
         }
+        let SopsText::Sealed(ciphertext) = &value.text else {
+            let message = format!("the value `{}` is not encrypted ({path}:{}:{})", raw.key, span.line, span.column);
+            let help = "a rule of `.sops.yaml` leaves it in clear, such as `unencrypted_suffix`".to_owned();
+            return Err(SopsReferenceError { code: Code::SopsNotEncrypted, field: "key", message, help });
+        };
+        Ok(SopsSecret {
+            at: doc.span(&["secrets", name, "sops", "key"]).origin(self.files, doc.file),
+            ciphertext_digest: Digest::of(ciphertext.as_bytes()),
+            file: path.clone(),
+            key: raw.key.clone(),
+            document: Some(parsed.document.clone()),
+        })
     }
 
-    fn origin(&self, doc: &Doc, span: SourceSpan) -> Origin {
-        let file = self.files.get(span.file_or(doc.file)).map_or(String::new(), |file| file.path.clone());
-        Origin { file, line: span.line, column: span.column }
+    /// The index of the file that a manifest names by this relative path.
+    fn find_sops_file(&self, manifest_path: &str, written_path: &str) -> Result<usize, SopsReferenceError> {
+        if let Some(path) = resolve_relative(manifest_path, written_path)
+            && let Some(file_index) = self.files.iter().position(|file| file.path == path)
+        {
+            return Ok(file_index);
+        }
+        let sops_files = self.files.iter().filter(|file| sops::is_sops_file(file));
+        let sops_paths: Vec<String> = sops_files.map(|file| relative_path(manifest_path, &file.path)).collect();
+        let help = if let Some(suggestion) = did_you_mean(written_path, sops_paths.iter().map(String::as_str)) {
+            suggestion
+        } else if sops_paths.is_empty() {
+            "there is no SOPS file: YAML, or JSON named `NAME.enc.json` or `NAME.sops.json`".to_owned()
+        } else {
+            "the path is seen from the file that it is written in".to_owned()
+        };
+        let message = format!("there is no file `{written_path}` here");
+        Err(SopsReferenceError { code: Code::BadSops, field: "file", message, help })
     }
+}
+
+fn unusable_file_error(path: &str, error: &SopsError) -> SopsReferenceError {
+    if *error == SopsError::NotEncrypted {
+        let message = format!("nothing in `{path}` is encrypted");
+        let help = format!("encrypt it: `sops encrypt --in-place {path}`");
+        return SopsReferenceError { code: Code::SopsNotEncrypted, field: "file", message, help };
+    }
+    let message = format!("`{path}` cannot be used: {error}");
+    let help = "encrypt it for the nodes: `sops encrypt --age RECIPIENT,…`".to_owned();
+    SopsReferenceError { code: Code::BadSops, field: "file", message, help }
 }
 
 /// The most values to list in a message when no value has a similar name.
@@ -264,7 +264,7 @@ fn abbreviated_list(keys: &[&str]) -> String {
     }
 }
 
-/// Resolves a path relative to the file `from`. None: the path leads out of the tree.
+/// Resolves a path relative to `from_file`. None: the path leads out of the tree.
 pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = from_file.split('/').collect();
     parts.pop();
@@ -281,10 +281,11 @@ pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
     Some(parts.join("/"))
 }
 
-/// The opposite of [`resolve_relative`]: the path of a file, relative to the file `from`.
+/// The opposite of [`resolve_relative`]: the path of a file, relative to `from_file`.
 fn relative_path(from_file: &str, path: &str) -> String {
-    let dir_parts: Vec<&str> = from_file.split('/').collect();
-    let (dir_parts, parts) = (&dir_parts[..dir_parts.len() - 1], path.split('/').collect::<Vec<_>>());
+    let mut dir_parts: Vec<&str> = from_file.split('/').collect();
+    dir_parts.pop();
+    let parts: Vec<&str> = path.split('/').collect();
     let common_len = dir_parts.iter().zip(&parts).take_while(|(a, b)| a == b).count();
     let parent_steps = std::iter::repeat_n("..", dir_parts.len() - common_len);
     parent_steps.chain(parts[common_len..].iter().copied()).collect::<Vec<_>>().join("/")

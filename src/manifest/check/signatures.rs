@@ -4,7 +4,7 @@
 //! which they are written.
 //!
 //! Deliberately absent: whether a signature is valid, which the cluster checks when it receives a push, and whether the
-//! files with signers exist. Whoever read the manifests can look: [`signers_files`] names them.
+//! files with signers exist. The caller checks that, with the list from [`signers_files`].
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
@@ -146,11 +146,13 @@ fn report_bad_rule(doc: &Doc, span: SourceSpan, message: &str, help: &str, repor
 /// Reports rules that do not cover their own file. Without that, everybody who may push could change the rules.
 fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceFile], report: &mut FindingReport) {
     let rules = cluster.signatures.as_deref().unwrap_or_default();
+    if rules.is_empty() {
+        return;
+    }
     let own_path = files.get(doc.file).map(|file| file.path.as_str());
     let signer_paths = rules.iter().flat_map(|rule| rule.signers.files.iter().flatten().map(String::as_str));
     let covered = SignedPathMatcher::new(rules.iter().flat_map(|rule| &rule.paths));
-    let is_uncovered = |file: &&str| !covered.matches(file.as_bytes());
-    if let Some(file) = own_path.into_iter().chain(signer_paths).filter(|_| !rules.is_empty()).find(is_uncovered) {
+    if let Some(file) = own_path.into_iter().chain(signer_paths).find(|file| !covered.matches(file.as_bytes())) {
         let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
         let help = format!("add `{file}` to the `paths` of one of them");
         report.add(Code::UnprotectedRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));

@@ -62,8 +62,7 @@ fn check_status_report(doc: &Doc, raw: &RawReport, report: &mut FindingReport) {
         let help = Some(format!("write {expected_form}"));
         report.add(Code::BadProject, doc.file, doc.span(&["source", "report", "project"]), message, help);
     }
-    let is_valid_context =
-        |text: &str| !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_CONTEXT_LEN;
+
     if raw.context.as_deref().is_some_and(|context| !is_valid_context(context)) {
         let message = format!("the name of a status is one line of 1 to {MAX_CONTEXT_LEN} characters");
         report.add(Code::OutOfRange, doc.file, doc.span(&["source", "report", "context"]), message, None);
@@ -73,12 +72,20 @@ fn check_status_report(doc: &Doc, raw: &RawReport, report: &mut FindingReport) {
 fn check_url(doc: &Doc, field: &str, url: &str, report: &mut FindingReport) {
     let host = url.strip_prefix("https://").or_else(|| url.strip_prefix("http://"));
     let host = host.and_then(|rest| rest.split('/').next()).unwrap_or_default();
-    // Names and passwords in an address are reported by `secrets`, so `@` is allowed here.
-    let is_host_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_');
+
     if host.is_empty() || !host.chars().all(is_host_char) || url.contains(|c: char| c.is_whitespace() || c.is_control())
     {
         let message = format!("`{field}` is no web address");
         let help = "begin it with `https://` and the name of the host".to_owned();
         report.add(Code::BadUrl, doc.file, doc.span(&["source", "report", field]), message, Some(help));
     }
+}
+
+fn is_valid_context(text: &str) -> bool {
+    !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_CONTEXT_LEN
+}
+
+/// Allows `@`, because `plaintext_secrets` reports names and passwords in a URL.
+fn is_host_char(c: char) -> bool {
+    c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_')
 }

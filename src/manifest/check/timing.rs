@@ -10,7 +10,7 @@ use crate::findings::FindingReport;
 use crate::resolve::SettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;
-use hafen_model::{FailurePolicy, FencingPolicy, OpName, OperationSettings, duration};
+use hafen_model::{FailurePolicy, OpName, OperationSettings, duration};
 use std::time::Duration;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
@@ -40,7 +40,8 @@ fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &Settings
     // The time between the first and the last failure if every monitor fails.
     let time_to_threshold = interval.checked_mul(threshold.saturating_sub(1)).unwrap_or(Duration::MAX);
     if threshold > 1 && !failure_timeout.is_zero() && time_to_threshold >= failure_timeout {
-        let (interval_text, timeout_text) = (duration::format(interval), duration::format(failure_timeout));
+        let interval_text = duration::format(interval);
+        let timeout_text = duration::format(failure_timeout);
         let message = format!(
             "`{}` never reaches {threshold} failures: it is looked at every {interval_text}, and failures are forgotten after {timeout_text}",
             doc.name
@@ -60,12 +61,11 @@ fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &Settings
 
 /// A device cannot run longer than the fencing attempt that uses it.
 fn check_device_timeouts(tree: &DocumentTree, report: &mut FindingReport) {
-    let fencing = tree.clusters().next().and_then(|(_, cluster)| cluster.fencing.as_ref());
-    let attempt_timeout =
-        fencing.and_then(|fencing| fencing.timeout).map_or(FencingPolicy::DEFAULT.timeout, |time| time.0);
+    let attempt_timeout = tree.fencing_timeout();
     for (doc, raw) in tree.devices() {
         if let Some(timeout) = raw.timeout.map(|time| time.0).filter(|timeout| *timeout > attempt_timeout) {
-            let (timeout, attempt_timeout) = (duration::format(timeout), duration::format(attempt_timeout));
+            let timeout = duration::format(timeout);
+            let attempt_timeout = duration::format(attempt_timeout);
             let message = format!("the device may take {timeout}, but the whole attempt ends after {attempt_timeout}");
             let help = format!("give the Cluster `fencing: {{ timeout: {timeout} }}` or more, or the device less");
             report.add(Code::DeviceTimeoutTooLong, doc.file, doc.span(&["timeout"]), message, Some(help));

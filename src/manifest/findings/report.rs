@@ -52,7 +52,8 @@ impl<'a> FindingReport<'a> {
 
     /// Stores how overlays moved values, so that findings can name the origin of a value.
     pub fn set_overlay_origins(&mut self, provenances: Vec<Provenance>, base_files: BTreeSet<usize>) {
-        (self.provenances, self.base_files) = (provenances, base_files);
+        self.provenances = provenances;
+        self.base_files = base_files;
     }
 
     /// How an overlay moved this value here. None: the value is written here.
@@ -102,8 +103,10 @@ impl<'a> FindingReport<'a> {
         let mut help = help;
         if let Some(provenance) = self.provenance(span).cloned() {
             let note = provenance.describe(|file, span| self.format_location(file, span));
-            help =
-                note.map(|note| help.as_ref().map_or_else(|| note.clone(), |help| format!("{help} ({note})"))).or(help);
+            help = match help {
+                Some(help) => Some(format!("{help} ({note})")),
+                None => Some(note),
+            };
             // A waiver may also be at the place where the value is used.
             reason = reason.or_else(|| self.waivers.use_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
         }
@@ -141,24 +144,14 @@ impl<'a> FindingReport<'a> {
         self.add(code, usize::MAX, SourceSpan::default(), message, help);
     }
 
-    /// Adds a finding for each thing that was not read.
+    /// Adds a finding for each file or link that was not read.
     pub fn add_skipped_files(&mut self, skipped: &[SkippedFile]) {
         for SkippedFile { path, reason } in skipped {
             let code = match reason {
                 FileSkipReason::WrongName | FileSkipReason::NotRegularFile => Code::FileNotRead,
                 FileSkipReason::Symlink => Code::UnusableFile,
             };
-            self.push(Diagnostic {
-                code: code.to_string(),
-                severity: code.severity(),
-                file: path.clone(),
-                line: 0,
-                column: 0,
-                end_line: 0,
-                end_column: 0,
-                message: reason.to_string(),
-                help: Some(reason.help().to_owned()),
-            });
+            self.push(diagnostic_without_span(code, path, reason.to_string(), reason.help()));
         }
     }
 
@@ -173,16 +166,6 @@ impl<'a> FindingReport<'a> {
 
     /// The findings, and the waived findings.
     pub fn finish(mut self) -> (Vec<Diagnostic>, Vec<Waived>) {
-        let sort_key = |diagnostic: &Diagnostic| {
-            (
-                diagnostic.file.clone(),
-                diagnostic.line,
-                diagnostic.column,
-                diagnostic.severity,
-                diagnostic.code.clone(),
-                diagnostic.message.clone(),
-            )
-        };
         self.diagnostics.sort_by_cached_key(sort_key);
         self.diagnostics.dedup();
         self.waived.sort_by_cached_key(|waived| sort_key(&waived.diagnostic));
@@ -197,23 +180,29 @@ impl<'a> FindingReport<'a> {
         if self.omitted_count > 0 {
             let message = format!("{} more findings are not shown", self.omitted_count);
             let code = if self.has_errors { Code::MoreErrors } else { Code::MoreFindings };
-            self.omitted_count = 0;
-            let file = String::new();
-            let (severity, code) = (code.severity(), code.to_string());
-            let help = Some("correct these first".to_owned());
-            let (line, column, end_line, end_column) = (0, 0, 0, 0);
-            self.diagnostics.push(Diagnostic {
-                code,
-                severity,
-                file,
-                line,
-                column,
-                end_line,
-                end_column,
-                message,
-                help,
-            });
+            self.diagnostics.push(diagnostic_without_span(code, "", message, "correct these first"));
         }
         (self.diagnostics, self.waived)
     }
+}
+
+/// A finding about a whole file. With an empty path it is about the whole tree.
+fn diagnostic_without_span(code: Code, path: &str, message: String, help: &str) -> Diagnostic {
+    Diagnostic {
+        code: code.to_string(),
+        severity: code.severity(),
+        file: path.to_owned(),
+        line: 0,
+        column: 0,
+        end_line: 0,
+        end_column: 0,
+        message,
+        help: Some(help.to_owned()),
+    }
+}
+
+/// Orders findings by their place, then by severity, code and message.
+fn sort_key(diagnostic: &Diagnostic) -> impl Ord + use<> {
+    let place = (diagnostic.file.clone(), diagnostic.line, diagnostic.column);
+    (place, diagnostic.severity, diagnostic.code.clone(), diagnostic.message.clone())
 }

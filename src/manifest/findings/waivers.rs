@@ -13,15 +13,18 @@
 //! Deliberately absent: waivers for whole trees. The user decides about `--deny-warnings`, not a file.
 
 use super::codes::{self, Code};
+use super::did_you_mean;
 use super::report::FindingReport;
 use crate::SourceFile;
 use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use hafen_model::text::suggest;
 use std::collections::BTreeMap;
+use std::ops::{Range, RangeInclusive};
 
 /// The first word of such a comment, after `#` and spaces.
 const COMMENT_PREFIX: &str = "hafen:";
 const IGNORE_KEYWORD: &str = "ignore";
+const SYNTAX_HELP: &str = "write `# hafen: ignore[CODE] reason`";
 /// The most waivers in one file. Each finding is compared with all waivers of its file.
 const MAX_WAIVERS: usize = 1_000;
 
@@ -36,17 +39,19 @@ struct Waiver {
     reason: String,
     /// The place of the waiver's code.
     code_span: SourceSpan,
-    /// The first and the last line to which the waiver applies.
-    line_range: (u32, u32),
+    /// The lines to which the waiver applies.
+    lines: RangeInclusive<u32>,
     is_used: bool,
 }
 
 impl Waivers {
     /// The reason of the waiver that covers this finding. None: no waiver covers it.
     pub fn use_waiver(&mut self, code: Code, file: usize, line: u32) -> Option<String> {
-        let mut matching = self.by_file.get_mut(&file)?.iter_mut().filter(|waiver| {
-            waiver.code == code && (waiver.line_range.0..=waiver.line_range.1).contains(&line) && code.can_be_waived()
-        });
+        let mut matching = self
+            .by_file
+            .get_mut(&file)?
+            .iter_mut()
+            .filter(|waiver| waiver.code == code && waiver.lines.contains(&line) && code.can_be_waived());
         let first = matching.next()?;
         first.is_used = true;
         Some(first.reason.clone())
@@ -54,11 +59,13 @@ impl Waivers {
 
     /// The places and codes of waivers that matched no finding.
     pub fn unused(&self) -> Vec<(usize, SourceSpan, Code)> {
-        let unused_in_file = |(file, waivers): (&usize, &Vec<Waiver>)| {
-            let unused = waivers.iter().filter(|waiver| !waiver.is_used);
-            unused.map(|waiver| (*file, waiver.code_span, waiver.code)).collect::<Vec<_>>()
-        };
-        self.by_file.iter().flat_map(unused_in_file).collect()
+        let mut unused = Vec::new();
+        for (file, waivers) in &self.by_file {
+            for waiver in waivers.iter().filter(|waiver| !waiver.is_used) {
+                unused.push((*file, waiver.code_span, waiver.code));
+            }
+        }
+        unused
     }
 }
 
@@ -100,132 +107,128 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
         }
         let rest = line[comment_offset + 1..].trim_start();
         let text_column = column + (line[comment_offset..].chars().count() - rest.chars().count()) as u32;
-        let span_of = |from: usize, to: usize| SourceSpan {
-            line: line_number,
-            column: text_column + rest[..from].chars().count() as u32,
-            end_line: line_number,
-            end_column: text_column + rest[..to].chars().count() as u32,
-            ..SourceSpan::default()
+        let comment = WaiverComment { file, text: rest, line: line_number, column: text_column };
+        let covered = if before.trim().is_empty() {
+            covered_lines(&lines, line_number, roots)
+        } else {
+            line_number..=line_number
         };
-        let line_range = match before.trim().is_empty() {
-            true => covered_lines(&lines, line_number, roots),
-            false => (line_number, line_number),
-        };
-        for (code, reason, from, to) in parse_directive(file, rest, &span_of, report) {
+        for waiver in comment.parse(&covered, report) {
             if waivers.len() < MAX_WAIVERS {
-                waivers.push(Waiver {
-                    code,
-                    reason: reason.to_owned(),
-                    code_span: span_of(from, to),
-                    line_range,
-                    is_used: false,
-                });
+                waivers.push(waiver);
             } else {
                 let message = format!("more than {MAX_WAIVERS} waivers in one file; this one is not read");
-                report.add(Code::BadWaiver, file, span_of(from, to), message, None);
+                report.add(Code::BadWaiver, file, waiver.code_span, message, None);
             }
         }
     }
     waivers
 }
 
-/// The column where a hafen comment begins in this line, if there is one.
+/// The byte offset at which a hafen comment begins in this line, if there is one.
 fn comment_offset_in(line: &str) -> Option<usize> {
-    let is_hafen_comment = |(offset, _): &(usize, &str)| {
-        let follows_space =
-            *offset == 0 || line.as_bytes().get(offset - 1).is_some_and(|byte| matches!(byte, b' ' | b'\t'));
-        follows_space && line[offset + 1..].trim_start().starts_with(COMMENT_PREFIX)
-    };
-    line.match_indices('#').find(is_hafen_comment).map(|(offset, _)| offset)
+    for (offset, _) in line.match_indices('#') {
+        let follows_space = offset == 0 || line[..offset].ends_with([' ', '\t']);
+        if follows_space && line[offset + 1..].trim_start().starts_with(COMMENT_PREFIX) {
+            return Some(offset);
+        }
+    }
+    None
 }
 
-type WaivedCodeEntry<'a> = (Code, &'a str, usize, usize);
-
-/// Reads `hafen: ignore[CODE, CODE] reason`, and reports what is wrong with it.
-fn parse_directive<'a>(
+/// A comment whose text begins with [`COMMENT_PREFIX`].
+struct WaiverComment<'a> {
     file: usize,
     text: &'a str,
-    span_of: &dyn Fn(usize, usize) -> SourceSpan,
-    report: &mut FindingReport,
-) -> Vec<WaivedCodeEntry<'a>> {
-    let syntax_help = "write `# hafen: ignore[CODE] reason`";
-    let body_start =
-        COMMENT_PREFIX.len() + text[COMMENT_PREFIX.len()..].len() - text[COMMENT_PREFIX.len()..].trim_start().len();
-    let body = &text[body_start..];
-    let keyword_len = body.find(|c: char| !c.is_ascii_alphanumeric() && c != '-').unwrap_or(body.len());
-    let (keyword, after) = body.split_at(keyword_len);
-    if keyword != IGNORE_KEYWORD {
-        // Other comments may begin with `hafen:` too. Report the comment only if it looks like a mistyped waiver.
-        if after.starts_with('[') || suggest::closest_match(keyword, [IGNORE_KEYWORD]).is_some() {
-            let message = format!("`# hafen: {keyword}` is not a known comment");
-            let error_span = span_of(body_start, body_start + keyword_len);
-            report.add(
-                Code::BadWaiver,
-                file,
-                error_span,
-                message,
-                Some(format!("did you mean `{IGNORE_KEYWORD}`? {syntax_help}")),
-            );
-        }
-        return Vec::new();
+    line: u32,
+    /// The column at which the text begins.
+    column: u32,
+}
+
+impl WaiverComment<'_> {
+    /// The place of these bytes of the text.
+    fn span(&self, bytes: Range<usize>) -> SourceSpan {
+        let start = self.column as usize + self.text[..bytes.start].chars().count();
+        SourceSpan::in_line(self.line as usize, start..start + self.text[bytes].chars().count())
     }
-    let codes_start = body_start + keyword_len + 1;
-    let list = after.strip_prefix('[').and_then(|list| list.split_once(']'));
-    let Some((codes, reason)) = list.filter(|(codes, _)| !codes.trim().is_empty()) else {
-        let error_span = span_of(body_start, body_start + keyword_len);
-        let help = format!("{syntax_help}; `hafen validate` prints the codes");
-        report.add(Code::BadWaiver, file, error_span, "the waiver does not name a code in brackets", Some(help));
-        return Vec::new();
-    };
-    let reason = reason.trim();
-    if !reason.chars().any(char::is_alphanumeric) {
-        let error_span = span_of(body_start, codes_start + codes.len() + 1);
-        let help = "say behind the bracket why this is as it should be".to_owned();
-        report.add(
-            Code::WaiverWithoutReason,
-            file,
-            error_span,
-            "the waiver has no reason, so it has no effect",
-            Some(help),
-        );
-        return Vec::new();
-    }
-    let mut entries = Vec::new();
-    let mut item_start = codes_start;
-    for item in codes.split(',') {
-        let code = item.trim();
-        let from = item_start + (item.len() - item.trim_start().len());
-        let to = from + code.len();
-        item_start += item.len() + 1;
-        match codes::parse_code(code) {
-            Some(code) if code.can_be_waived() => entries.push((code, reason, from, to)),
-            Some(code) => {
-                let message = format!("{code} cannot be waived: {}", code.title());
-                let help = format!("correct what it points at; `hafen explain {code}` says how");
-                report.add(Code::BadWaiver, file, span_of(from, to), message, Some(help));
+
+    /// Reads `hafen: ignore[CODE, CODE] reason` as waivers for these lines, and reports what is wrong with it.
+    fn parse(&self, lines: &RangeInclusive<u32>, report: &mut FindingReport) -> Vec<Waiver> {
+        let body = self.text[COMMENT_PREFIX.len()..].trim_start();
+        let body_start = self.text.len() - body.len();
+        let keyword_len = body.find(|c: char| !c.is_ascii_alphanumeric() && c != '-').unwrap_or(body.len());
+        let (keyword, after_keyword) = body.split_at(keyword_len);
+        let keyword_span = self.span(body_start..body_start + keyword_len);
+        if keyword != IGNORE_KEYWORD {
+            // Other comments may begin with `hafen:` too. Report the comment only if it looks like a mistyped waiver.
+            if after_keyword.starts_with('[') || suggest::closest_match(keyword, [IGNORE_KEYWORD]).is_some() {
+                let message = format!("`# hafen: {keyword}` is not a known comment");
+                let help = format!("did you mean `{IGNORE_KEYWORD}`? {SYNTAX_HELP}");
+                report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
             }
-            None => {
-                let known_codes: Vec<String> = Code::ALL.iter().map(ToString::to_string).collect();
-                let nearest = suggest::closest_match(code, known_codes.iter().map(String::as_str));
-                let help =
-                    nearest.map_or_else(|| syntax_help.to_owned(), |nearest| format!("did you mean `{nearest}`?"));
-                report.add(Code::BadWaiver, file, span_of(from, to), format!("there is no code `{code}`"), Some(help));
+            return Vec::new();
+        }
+        let (code_list, reason) =
+            after_keyword.strip_prefix('[').and_then(|rest| rest.split_once(']')).unwrap_or_default();
+        if code_list.trim().is_empty() {
+            let message = "the waiver does not name a code in brackets";
+            let help = format!("{SYNTAX_HELP}; `hafen validate` prints the codes");
+            report.add(Code::BadWaiver, self.file, keyword_span, message, Some(help));
+            return Vec::new();
+        }
+        let list_start = body_start + keyword_len + 1;
+        if !reason.chars().any(char::is_alphanumeric) {
+            let span = self.span(body_start..list_start + code_list.len() + 1);
+            let message = "the waiver has no reason, so it has no effect";
+            let help = "say behind the bracket why this is as it should be".to_owned();
+            report.add(Code::WaiverWithoutReason, self.file, span, message, Some(help));
+            return Vec::new();
+        }
+        let mut waivers = Vec::new();
+        let mut item_start = list_start;
+        for item in code_list.split(',') {
+            let code_start = item_start + (item.len() - item.trim_start().len());
+            let code_span = self.span(code_start..code_start + item.trim().len());
+            item_start += item.len() + 1;
+            if let Some(code) = self.parse_code(item.trim(), code_span, report) {
+                let reason = reason.trim().to_owned();
+                waivers.push(Waiver { code, reason, code_span, lines: lines.clone(), is_used: false });
             }
         }
+        waivers
     }
-    entries
+
+    /// Reads one code. Reports it instead if it is unknown or cannot be waived.
+    fn parse_code(&self, text: &str, span: SourceSpan, report: &mut FindingReport) -> Option<Code> {
+        let Some(code) = codes::parse_code(text) else {
+            let known_codes: Vec<String> = Code::ALL.iter().map(ToString::to_string).collect();
+            let help =
+                did_you_mean(text, known_codes.iter().map(String::as_str)).unwrap_or_else(|| SYNTAX_HELP.to_owned());
+            report.add(Code::BadWaiver, self.file, span, format!("there is no code `{text}`"), Some(help));
+            return None;
+        };
+        if !code.can_be_waived() {
+            let message = format!("{code} cannot be waived: {}", code.title());
+            let help = format!("correct what it points at; `hafen explain {code}` says how");
+            report.add(Code::BadWaiver, self.file, span, message, Some(help));
+            return None;
+        }
+        Some(code)
+    }
 }
 
 /// The lines to which a waiver applies that is alone on its line: the field, item or document that begins below it.
-fn covered_lines(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> (u32, u32) {
-    let is_skipped = |line: &&&str| {
+fn covered_lines(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> RangeInclusive<u32> {
+    let mut first_line = comment_line + 1;
+    for line in lines.iter().skip(comment_line as usize) {
         let text = line.trim();
-        text.is_empty() || text.starts_with('#') || text == "---"
-    };
-    let skipped = lines.iter().skip(comment_line as usize).take_while(is_skipped).count() as u32;
-    let first_line = comment_line + skipped + 1;
+        if !text.is_empty() && !text.starts_with('#') && text != "---" {
+            break;
+        }
+        first_line += 1;
+    }
     let end_line = roots.iter().find_map(|root| end_of_node_starting_at(root, first_line));
-    (first_line, end_line.unwrap_or(first_line))
+    first_line..=end_line.unwrap_or(first_line)
 }
 
 /// The last line of the outermost field, item or document that begins on this line.
@@ -269,15 +272,14 @@ fn last_line(node: &YamlNode) -> u32 {
 /// Whether a place is inside a text. There `#` does not begin a comment.
 fn is_within_scalar(node: &YamlNode, line: u32, column: u32) -> bool {
     match &node.value {
-        YamlValue::Scalar(_) => {
-            let span = node.span;
-            (span.line, span.column) <= (line, column) && (line, column) < (span.end_line, span.end_column)
-        }
+        YamlValue::Scalar(_) => span_contains(node.span, line, column),
         YamlValue::List(items) => items.iter().any(|item| is_within_scalar(item, line, column)),
-        YamlValue::Map(entries) => entries.iter().any(|entry| {
-            let key = entry.key_span;
-            ((key.line, key.column) <= (line, column) && (line, column) < (key.end_line, key.end_column))
-                || is_within_scalar(&entry.value, line, column)
-        }),
+        YamlValue::Map(entries) => entries
+            .iter()
+            .any(|entry| span_contains(entry.key_span, line, column) || is_within_scalar(&entry.value, line, column)),
     }
+}
+
+fn span_contains(span: SourceSpan, line: u32, column: u32) -> bool {
+    ((span.line, span.column)..(span.end_line, span.end_column)).contains(&(line, column))
 }

@@ -3,13 +3,13 @@
 use super::domain::MAX_DISKS;
 use super::{GuestDocument, disk_storage};
 use crate::document::{Doc, DocumentTree};
-use crate::findings::{Code, FindingReport};
+use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::guest::RawDisk;
-use crate::schema::raw::{RawCluster, RawName};
+use crate::schema::raw::{RawCluster, RawName, has_key};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::spec::guest::{DiskLocation, GUEST_AGENT};
-use hafen_model::text::suggest;
+
 use hafen_model::{DiskId, Kind};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,7 +20,9 @@ const MAX_DISK_NAME_LEN: usize = 20;
 const MAX_GUEST_NAME_LEN: usize = 63;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    tree.clusters().for_each(|(doc, raw)| check_images(doc, raw, report));
+    for (doc, raw) in tree.clusters() {
+        check_images(doc, raw, report);
+    }
     let mut first_uses = BTreeMap::new();
     for (doc, raw) in tree.guests() {
         let guest = GuestDocument::from_tree(tree, &doc.name, raw);
@@ -33,10 +35,10 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
             report.add(Code::BadAgent, doc.file, doc.span(&["agent"]), message, Some(help));
         }
     }
-    let has_memory_capacity =
-        tree.nodes().any(|(_, raw)| raw.capacity.as_ref().is_some_and(|capacity| capacity.contains_key("memory")));
-    if let Some((doc, _)) =
-        tree.guests().next().filter(|_| !has_memory_capacity && !tree.broken_kinds.contains(&Kind::Node))
+    let has_memory_capacity = tree.nodes().any(|(_, raw)| has_key(&raw.capacity, "memory"));
+    if !has_memory_capacity
+        && !tree.broken_kinds.contains(&Kind::Node)
+        && let Some((doc, _)) = tree.guests().next()
     {
         let message = "no node says how much memory it has for guests, so a host can be given too many";
         let help = "add the MiB to each host's Node: `capacity: { memory: 61440 }`".to_owned();
@@ -44,6 +46,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
 }
 
+/// Whether a text consists of groups of hex digits with these lengths.
 fn is_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
     text.split(separator).map(str::len).eq(group_lengths.iter().copied())
         && text.chars().all(|c| c == separator || c.is_ascii_hexdigit())
@@ -51,17 +54,20 @@ fn is_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
 
 fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
     for (name, image) in raw.images.iter().flatten() {
-        let mut add = |code, field: &[&str], message: &str, help: &str| {
-            report.add(code, doc.file, doc.span(&[&["images", name], field].concat()), message, Some(help.into()));
-        };
         if image.url.is_some() == image.file.is_some() {
-            add(Code::ContradictingFields, &[], "an image has one source", "write one of `url` and `file`");
+            let span = doc.span(&["images", name]);
+            let help = "write one of `url` and `file`".to_owned();
+            report.add(Code::ContradictingFields, doc.file, span, "an image has one source", Some(help));
         }
         if image.url.as_ref().is_some_and(|url| !url.starts_with("https://") && !url.starts_with("http://")) {
-            add(Code::BadUrl, &["url"], "this is no web address", "begin it with `https://`, or write `file`");
+            let span = doc.span(&["images", name, "url"]);
+            let help = "begin it with `https://`, or write `file`".to_owned();
+            report.add(Code::BadUrl, doc.file, span, "this is no web address", Some(help));
         }
         if !is_hex(&image.sha256.0, ' ', &[64]) {
-            add(Code::WrongType, &["sha256"], "this is no SHA-256", "write the 64 digits that `sha256sum` prints");
+            let span = doc.span(&["images", name, "sha256"]);
+            let help = "write the 64 digits that `sha256sum` prints".to_owned();
+            report.add(Code::WrongType, doc.file, span, "this is no SHA-256", Some(help));
         }
     }
 }
@@ -101,7 +107,7 @@ impl GuestChecker<'_, '_> {
     }
 
     fn check_guest(&mut self, topology: &ResourceTopology) {
-        let (doc, guest) = (self.doc, self.guest);
+        let Self { doc, guest, .. } = *self;
         if doc.name.len() > MAX_GUEST_NAME_LEN {
             let message = format!("the name of a guest has {MAX_GUEST_NAME_LEN} characters at most");
             self.add(Code::BadName, doc.name_span(), message, "shorten it");
@@ -134,8 +140,10 @@ impl GuestChecker<'_, '_> {
     }
 
     fn check_disks(&mut self) {
-        let (doc, guest) = (self.doc, self.guest);
-        guest.raw.disks.iter().flatten().for_each(|(name, raw)| self.check_disk(name, raw));
+        let Self { doc, guest, .. } = *self;
+        for (name, raw) in guest.raw.disks.iter().flatten() {
+            self.check_disk(name, raw);
+        }
         let disks = guest.disks();
         if disks.len() > MAX_DISKS {
             let message = format!("a guest has {MAX_DISKS} disks at most");
@@ -163,14 +171,14 @@ impl GuestChecker<'_, '_> {
 
     fn check_disk(&mut self, name: &str, raw: &RawDisk) {
         let doc = self.doc;
-        let (key_span, field_span) = (doc.key_span(&["disks", name]), |field| doc.span(&["disks", name, field]));
+        let key_span = doc.key_span(&["disks", name]);
         let has_valid_chars = name.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit());
         if !has_valid_chars || !(1..=MAX_DISK_NAME_LEN).contains(&name.len()) {
             let help = format!("write up to {MAX_DISK_NAME_LEN} small letters and digits");
             self.add(Code::BadName, key_span, format!("`{name}` is not a name of a disk"), help);
         }
         if let Some(image) = &raw.image {
-            self.check_image(image, field_span("image"));
+            self.check_image(image, doc.span(&["disks", name, "image"]));
         }
         for (index, node) in raw.nodes.iter().flatten().enumerate() {
             if self.tree.find(Kind::Node, &node.0).is_none() && !self.tree.is_incomplete {
@@ -195,11 +203,21 @@ impl GuestChecker<'_, '_> {
             }
             Some(storage) if storage.nodes().is_empty() && raw.nodes.is_some() => {
                 let help = "write a Location to keep the guest on certain nodes";
-                self.add(Code::ContradictingFields, field_span("nodes"), "only a `volume` has `nodes`", help);
+                self.add(
+                    Code::ContradictingFields,
+                    doc.span(&["disks", name, "nodes"]),
+                    "only a `volume` has `nodes`",
+                    help,
+                );
             }
             Some(DiskLocation::Device(_)) if raw.size.is_some() || raw.image.is_some() || raw.from.is_some() => {
                 let message = "a `device` is used as it is";
-                self.add(Code::ContradictingFields, field_span("device"), message, "remove `size`, `image` and `from`");
+                self.add(
+                    Code::ContradictingFields,
+                    doc.span(&["disks", name, "device"]),
+                    message,
+                    "remove `size`, `image` and `from`",
+                );
             }
             Some(DiskLocation::Device(_)) => {}
             Some(_) if raw.size.is_none() && raw.image.is_none() && raw.from.is_none() => {
@@ -214,21 +232,15 @@ impl GuestChecker<'_, '_> {
         }
     }
 
-    fn check_image(&mut self, name: &RawName, span: SourceSpan) {
+    fn check_image(&mut self, RawName(name): &RawName, span: SourceSpan) {
         let Some(cluster) = self.guest.cluster else { return };
-        let image_names = || cluster.images.iter().flatten().map(|(name, _)| name.as_str());
-        if !image_names().any(|image_name| image_name == name.0) {
-            let suggestion = suggest::closest_match(&name.0, image_names())
-                .map(|suggestion| format!("did you mean `{suggestion}`?"));
-            let default_help =
-                || format!("add to the Cluster: `images: {{ {}: {{ url: URL, sha256: DIGEST }} }}`", name.0);
-            self.add(
-                Code::UnknownImage,
-                span,
-                format!("there is no image `{}`", name.0),
-                suggestion.unwrap_or_else(default_help),
-            );
+        if has_key(&cluster.images, name) {
+            return;
         }
+        let image_names = cluster.images.iter().flat_map(BTreeMap::keys).map(String::as_str);
+        let help = did_you_mean(name, image_names)
+            .unwrap_or_else(|| format!("add to the Cluster: `images: {{ {name}: {{ url: URL, sha256: DIGEST }} }}`"));
+        self.add(Code::UnknownImage, span, format!("there is no image `{name}`"), help);
     }
 
     fn check_unique(&mut self, id: UniqueId, span: SourceSpan) {

@@ -5,7 +5,7 @@ use crate::schema::guest::{Driver, Firmware, Hardware};
 use hafen_model::spec::guest::{DiskLocation, cloud_init_seed_path};
 use quick_xml::escape::escape;
 
-/// The most disks of a guest: their drives have the letters that CD-ROMs leave.
+/// The most disks of a guest: their drives get the letters `a` to `t`, and CD-ROMs get the rest.
 pub(super) const MAX_DISKS: usize = 20;
 
 pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
@@ -21,7 +21,7 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
         format!("  <os{}>", if is_uefi { " firmware='efi'" } else { "" }),
         "    <type arch='x86_64' machine='q35'>hvm</type>".into(),
     ];
-    if let Some(dir) = guest.first_disk_dir().filter(|_| is_uefi) {
+    if is_uefi && let Some(dir) = guest.first_disk_dir() {
         lines.push(format!("    <nvram>{}</nvram>", escape(format!("{dir}/{}.nvram", guest.name))));
     }
     let cpu = raw.cpu.as_ref().map_or("Westmere", |cpu| &cpu.0);
@@ -42,8 +42,7 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
 
 fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let (prefix, bus) = if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
-    let boot_element =
-        |is_bootable: bool, order: u8| if is_bootable { format!("<boot order='{order}'/>") } else { String::new() };
+
     let mut drives = Vec::new();
     for ((name, id, disk), letter) in guest.disks().into_iter().zip('a'..) {
         let path = escape(disk.location.source_path(&id)).into_owned();
@@ -60,7 +59,7 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
             "<disk type='{kind}' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/>\
              {source}<target dev='{prefix}{letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
             escape(name),
-            boot_element(name == "root", 1),
+            if name == "root" { "<boot order='1'/>" } else { "" },
         ));
     }
     let seed = guest.raw.cloud_init.as_ref().map(|_| cloud_init_seed_path(guest.name));
@@ -70,7 +69,7 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
             "<disk type='file' device='cdrom'><driver name='qemu' type='raw'/><source file='{}'/>\
              <target dev='sd{letter}' bus='sata'/><readonly/>{}</disk>",
             escape(path),
-            boot_element(letter == 'u', 2),
+            if letter == 'u' { "<boot order='2'/>" } else { "" },
         ));
     }
     drives
@@ -89,7 +88,7 @@ fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let tpm = "<tpm model='tpm-crb'><backend type='emulator' version='2.0' persistent_state='yes'/></tpm>";
     let standard_devices = [
         "<serial type='pty'/>",
-        // A port would ask for no password.
+        // Listen on a socket, because a TCP port would be open without a password.
         "<graphics type='vnc'><listen type='socket'/></graphics>",
         "<video><model type='vga'/></video>",
         "<input type='tablet' bus='usb'/>",
@@ -98,7 +97,10 @@ fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
         "<panic model='isa'/>",
         "<memballoon model='none'/>",
     ];
-    cards
-        .chain(standard_devices.into_iter().chain((guest.raw.tpm == Some(true)).then_some(tpm)).map(str::to_owned))
-        .collect()
+    let mut devices: Vec<String> = cards.collect();
+    devices.extend(standard_devices.map(str::to_owned));
+    if guest.raw.tpm == Some(true) {
+        devices.push(tpm.to_owned());
+    }
+    devices
 }

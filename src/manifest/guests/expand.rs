@@ -1,19 +1,18 @@
-//! Expands a VirtualMachine into a Resource with its files, and a Location if its disks lie on certain nodes.
+//! Expands a VirtualMachine into a Resource with its files, and a Location if its disks are on certain nodes.
 //!
 //! Copied fields keep their places, and all others have the place of the name, so that findings point into the
 //! document.
 
 use super::{GuestDocument, domain};
-use crate::API_VERSION;
-use crate::address::json_to_yaml;
-use crate::listing::map_entries;
+use crate::generated::{new_document, roots_of_kind};
 use crate::schema::guest::RawVirtualMachine;
 use crate::schema::raw::RawCluster;
 use crate::schema::structure::to_json;
-use crate::yaml::tree::{YamlDocument, YamlNode, YamlValue};
+use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use hafen_model::spec::guest::{GUEST_AGENT, domain_path, user_data_path};
-use hafen_model::{NodeId, duration};
-use serde_json::{Value as Json, json};
+use hafen_model::watchdog::WATCHDOG_AGENT;
+use hafen_model::{Kind, duration};
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -43,76 +42,85 @@ const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(30);
 struct GuestExpansionContext {
     nodes: BTreeSet<String>,
     has_memory_capacity: bool,
-    /// Without a quorum a guest may go on, because only a device proves its node off.
+    /// Without a quorum a guest may keep running, because only a device proves its node off.
     freezes_by_default: bool,
 }
 
-/// The documents that the guests among these stand for. One that is written out, as `hafen render` prints it, is not
-/// made again.
+impl GuestExpansionContext {
+    fn new(documents: &[(usize, YamlDocument)], cluster: Option<&RawCluster>) -> Self {
+        let nodes = roots_of_kind(documents, Kind::Node);
+        let devices = roots_of_kind(documents, Kind::FencingDevice);
+        let has_watchdog = devices.iter().any(|(_, root)| root.str_at(&["spec", "agent"]) == Some(WATCHDOG_AGENT));
+        Self {
+            nodes: nodes.iter().filter_map(|(_, root)| root.name()).map(str::to_owned).collect(),
+            has_memory_capacity: nodes.iter().any(|(_, root)| root.get_path(&["spec", "capacity", "memory"]).is_some()),
+            freezes_by_default: !has_watchdog && !cluster.is_some_and(sets_quorum_loss),
+        }
+    }
+}
+
+fn sets_quorum_loss(cluster: &RawCluster) -> bool {
+    cluster.quorum_loss.is_some() || cluster.defaults.as_ref().is_some_and(|defaults| defaults.quorum_loss.is_some())
+}
+
+/// The documents that the guests among these documents imply. A document that already exists, as in the output of
+/// `hafen render`, is not generated again.
 pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
-    let of_kind = |kind| documents.iter().filter(move |(_, document)| str_at(&document.root, &["kind"]) == Some(kind));
-    if of_kind("VirtualMachine").next().is_none() {
+    let guests = roots_of_kind(documents, Kind::VirtualMachine);
+    if guests.is_empty() {
         return Vec::new();
     }
-    let roots = |kind| of_kind(kind).map(|(_, document)| &document.root);
-    let cluster = roots("Cluster").next();
-    let cluster_name = cluster.and_then(|root| str_at(root, &["metadata", "name"])).unwrap_or_default();
-    let cluster: Option<RawCluster> = cluster.and_then(parse_spec);
-    let sets_quorum_loss = |raw: &RawCluster| {
-        raw.quorum_loss.or(raw.defaults.as_ref().and_then(|defaults| defaults.quorum_loss)).is_some()
-    };
-    let context = GuestExpansionContext {
-        nodes: roots("Node").filter_map(|root| str_at(root, &["metadata", "name"])).map(str::to_owned).collect(),
-        has_memory_capacity: roots("Node").any(|root| root.get_path(&["spec", "capacity", "memory"]).is_some()),
-        freezes_by_default: !cluster.as_ref().is_some_and(sets_quorum_loss)
-            && !roots("FencingDevice").any(|root| str_at(root, &["spec", "agent"]) == Some("watchdog")),
-    };
+    let cluster_root = roots_of_kind(documents, Kind::Cluster).first().map(|(_, root)| *root);
+    let cluster_name = cluster_root.and_then(YamlNode::name).unwrap_or_default();
+    let cluster: Option<RawCluster> = cluster_root.and_then(parse_spec);
+    let context = GuestExpansionContext::new(documents, cluster.as_ref());
     let existing: BTreeSet<_> = documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
-    let (mut generated, mut names) = (Vec::new(), BTreeSet::new());
-    for (file, YamlDocument { root, .. }) in of_kind("VirtualMachine") {
-        let Some(name) = str_at(root, &["metadata", "name"]).filter(|name| names.insert(*name)) else { continue };
-        let roots = match parse_spec::<RawVirtualMachine>(root) {
-            Some(raw) => guest_documents(
-                root,
-                &GuestDocument { name, raw: &raw, cluster_name, cluster: cluster.as_ref() },
-                &context,
-            ),
-            // The document gets its own findings. References to its name stay right.
-            None => vec![new_document(root, "Resource", name, &json!({ "agent": GUEST_AGENT }))],
-        };
-        let new_roots = roots.into_iter().filter(|root| !existing.contains(&document_identity(root)));
-        generated.extend(new_roots.map(|root| (*file, YamlDocument { root, has_errors: false, is_truncated: false })));
+    let mut generated = Vec::new();
+    let mut seen_names = BTreeSet::new();
+    for (file, root) in guests {
+        let Some(name) = root.name() else { continue };
+        if !seen_names.insert(name) {
+            continue;
+        }
+        let mut new_documents = Vec::new();
+        if let Some(raw) = parse_spec::<RawVirtualMachine>(root) {
+            let guest = GuestDocument { name, raw: &raw, cluster_name, cluster: cluster.as_ref() };
+            new_documents.push(resource_document(root, &guest, &context));
+            new_documents.extend(location_document(root.name_span(), &guest, &context));
+        } else {
+            // The document gets its own findings. This placeholder keeps references to its name valid.
+            new_documents.push(new_document(Kind::Resource, name, &json!({ "agent": GUEST_AGENT }), root.name_span()));
+        }
+        for document in new_documents {
+            if !existing.contains(&document_identity(&document.root)) {
+                generated.push((file, document));
+            }
+        }
     }
     generated
 }
 
 /// A document of the same name with another agent or resource is a duplicate, and gets its finding.
 fn document_identity(root: &YamlNode) -> [Option<&str>; 4] {
-    [&["kind"][..], &["metadata", "name"], &["spec", "agent"], &["spec", "resource"]].map(|path| str_at(root, path))
-}
-
-fn str_at<'a>(root: &'a YamlNode, path: &[&str]) -> Option<&'a str> {
-    root.get_path(path)?.as_str()
+    [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "agent"]), root.str_at(&["spec", "resource"])]
 }
 
 fn parse_spec<T: serde::de::DeserializeOwned>(root: &YamlNode) -> Option<T> {
     serde_json::from_value(to_json(root.get("spec")?)).ok()
 }
 
-fn new_document(guest: &YamlNode, kind: &str, name: &str, spec: &Json) -> YamlNode {
-    let span = guest.get_path(&["metadata", "name"]).map_or(guest.span, |name| name.span);
-    json_to_yaml(&json!({ "apiVersion": API_VERSION, "kind": kind, "metadata": { "name": name }, "spec": spec }), span)
-}
-
-fn guest_documents(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestExpansionContext) -> Vec<YamlNode> {
-    let (raw, eligible_nodes) = (guest.raw, guest.eligible_nodes());
-    let (domain, user_data) = (domain_path(guest.name), user_data_path(guest.name));
+/// The Resource that runs the guest whose document has this root.
+fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestExpansionContext) -> YamlDocument {
+    let raw = guest.raw;
+    let domain = domain_path(guest.name);
+    let user_data = user_data_path(guest.name);
+    let is_migratable = raw.tpm != Some(true) && guest.eligible_nodes().is_none_or(|nodes| nodes.len() > 1);
     let mut spec = json!({
         "agent": GUEST_AGENT,
         "params": { "uuid": guest.uuid() },
         "check": ["virt-xml-validate", domain, "domain"],
         "onChange": "Ignore",
-        "migratable": raw.tpm != Some(true) && eligible_nodes.as_ref().is_none_or(|eligible_nodes| eligible_nodes.len() > 1),
+        "migratable": is_migratable,
         "multipleActive": "StopUnexpected",
         "operations": {
             "start": { "timeout": "2m" },
@@ -134,28 +142,36 @@ fn guest_documents(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestEx
     if context.has_memory_capacity {
         spec["utilization"]["memory"] = (raw.memory.0.0 + QEMU_OVERHEAD_MIB).into();
     }
-    let mut resource = new_document(root, "Resource", guest.name, &spec);
+    let mut resource = new_document(Kind::Resource, guest.name, &spec, root.name_span());
     for (field, path) in [("domain", &domain), ("cloudInit", &user_data)] {
-        if let Some((original, generated)) =
-            root.get_path(&["spec", field]).zip(resource.get_path_mut(&["spec", "files", path, "template"]))
+        if let Some(original) = root.get_path(&["spec", field])
+            && let Some(generated) = resource.root.get_path_mut(&["spec", "files", path, "template"])
         {
             generated.span = original.span;
         }
     }
-    if let Some((original, generated)) = root.get("spec").zip(resource.get_path_mut(&["spec"])) {
-        let copied =
-            map_entries(Some(original)).iter().filter(|entry| COPIED_FIELDS.contains(&entry.key.text.as_str()));
+    if let Some(original) = root.get("spec")
+        && let Some(generated) = resource.root.get_path_mut(&["spec"])
+    {
+        let copied = original.entries().iter().filter(|entry| COPIED_FIELDS.contains(&entry.key.text.as_str()));
         merge_overrides(generated, &YamlNode { span: original.span, value: YamlValue::Map(copied.cloned().collect()) });
     }
+    resource
+}
+
+/// The Location that keeps a guest on the nodes with its volumes, if it has volumes.
+fn location_document(
+    span: SourceSpan,
+    guest: &GuestDocument<'_>,
+    context: &GuestExpansionContext,
+) -> Option<YamlDocument> {
+    let nodes = guest.eligible_nodes()?;
     // Without a common node, or with an unknown one, the guest gets a finding of its own.
-    let are_known_nodes = |eligible_nodes: &Vec<NodeId>| {
-        !eligible_nodes.is_empty() && eligible_nodes.iter().all(|node_id| context.nodes.contains(node_id.as_str()))
-    };
-    let location = eligible_nodes.filter(are_known_nodes).map(|eligible_nodes| {
-        let spec = json!({ "resource": guest.name, "nodes": eligible_nodes, "strength": "Required" });
-        new_document(root, "Location", &format!("{}-disks", guest.name), &spec)
-    });
-    [resource].into_iter().chain(location).collect()
+    if nodes.is_empty() || !nodes.iter().all(|node| context.nodes.contains(node.as_str())) {
+        return None;
+    }
+    let spec = json!({ "resource": guest.name, "nodes": nodes, "strength": "Required" });
+    Some(new_document(Kind::Location, &format!("{}-disks", guest.name), &spec, span))
 }
 
 /// Overrides the generated fields with those that the admin wrote.

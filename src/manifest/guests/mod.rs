@@ -55,18 +55,15 @@ impl<'a> GuestDocument<'a> {
         })
     }
 
-    /// The disks that have a place, `root` first.
+    /// The disks that have a valid location, `root` first.
     fn disks(&self) -> Vec<(&'a str, DiskId, GuestDisk)> {
-        let to_disk = |(name, raw): (&'a String, &RawDisk)| {
+        let mut disks = Vec::new();
+        for (name, raw) in self.raw.disks.iter().flatten() {
+            let Some(location) = disk_storage(raw) else { continue };
             let id = raw.from.as_ref().map_or_else(|| format!("{}-{name}", self.name), |from| from.0.clone());
             let image = raw.image.as_ref().and_then(|image| self.image(image));
-            Some((
-                name.as_str(),
-                id.into(),
-                GuestDisk { location: disk_storage(raw)?, size: raw.size.map(|size| size.0), image },
-            ))
-        };
-        let mut disks: Vec<_> = self.raw.disks.iter().flatten().filter_map(to_disk).collect();
+            disks.push((name.as_str(), id.into(), GuestDisk { location, size: raw.size.map(|size| size.0), image }));
+        }
         disks.sort_by_key(|(name, ..)| *name != "root");
         disks
     }
@@ -80,7 +77,7 @@ impl<'a> GuestDocument<'a> {
         self.raw.cdrom.iter().flatten().filter_map(|name| self.image(name)).collect()
     }
 
-    /// The folder of the first disk that lies in one.
+    /// The folder of the first disk that is stored in one.
     fn first_disk_dir(&self) -> Option<String> {
         self.disks().into_iter().find_map(|(.., disk)| match disk.location {
             DiskLocation::Folder(dir) => Some(dir),
@@ -90,60 +87,73 @@ impl<'a> GuestDocument<'a> {
 
     /// The nodes that have all its volumes. None: it has no volumes.
     fn eligible_nodes(&self) -> Option<Vec<NodeId>> {
-        let volume_nodes = self.disks().into_iter().map(|(.., disk)| disk.location.nodes().to_vec());
-        let intersect = |a: Vec<NodeId>, b: Vec<NodeId>| a.into_iter().filter(|node| b.contains(node)).collect();
-        volume_nodes.filter(|nodes| !nodes.is_empty()).reduce(intersect)
+        let disks = self.disks();
+        let mut node_lists = disks.iter().map(|(.., disk)| disk.location.nodes()).filter(|nodes| !nodes.is_empty());
+        let mut common_nodes = node_lists.next()?.to_vec();
+        for nodes in node_lists {
+            common_nodes.retain(|node| nodes.contains(node));
+        }
+        Some(common_nodes)
     }
 
     fn shutdown_timeout(&self) -> Duration {
         self.raw.shutdown_timeout.map_or(DEFAULT_SHUTDOWN_TIMEOUT, |time| time.0)
     }
+
+    /// The guest as the spec has it.
+    fn to_guest(self, files: &FileSets) -> Guest {
+        Guest {
+            uuid: self.uuid(),
+            memory: self.raw.memory.0,
+            cpus: self.raw.cpus.unwrap_or(1),
+            disks: self.disks().into_iter().map(|(_, id, disk)| (id, disk)).collect(),
+            bridges: self.networks().map(|(card, _)| card.bridge.0.clone()).collect(),
+            cdroms: self.cdroms(),
+            cloud_init: self.raw.cloud_init.is_some(),
+            tpm: if self.raw.tpm == Some(true) { self.first_disk_dir() } else { None },
+            has_custom_domain: self.raw.domain.is_some(),
+            shutdown_timeout: self.shutdown_timeout(),
+            domain: Digest::of(self.domain_template(files).unwrap_or_default().as_bytes()),
+        }
+    }
+
+    /// The text of the template for the domain XML.
+    fn domain_template<'f>(&self, files: &'f FileSets) -> Option<&'f str> {
+        let domain_path = domain_path(self.name);
+        let set = files.of_resource(&ResourceId::from(self.name))?;
+        let (_, source) = set.files().find(|(path, _)| **path == domain_path)?;
+        files.templates.get(&source.template).map(String::as_str)
+    }
 }
 
+/// Where a disk is stored. Returns `None` unless its document names exactly one location.
 fn disk_storage(raw: &RawDisk) -> Option<DiskLocation> {
     let mut nodes: Vec<NodeId> = raw.nodes.iter().flatten().map(|node| node.0.as_str().into()).collect();
     nodes.sort();
     let volume = raw.volume.as_ref().map(|group| DiskLocation::Volume { group: group.0.clone(), nodes });
     let dir = raw.folder.as_ref().map(|dir| DiskLocation::Folder(dir.trim_end_matches('/').to_owned()));
-    let (rbd, device) =
-        (raw.rbd.clone().map(|pool| DiskLocation::Rbd(pool.0)), raw.device.clone().map(DiskLocation::Device));
-    let mut candidates = [dir, volume, rbd, device].into_iter().flatten();
-    candidates.next().filter(|_| candidates.next().is_none())
+    let rbd = raw.rbd.clone().map(|pool| DiskLocation::Rbd(pool.0));
+    let device = raw.device.clone().map(DiskLocation::Device);
+    let mut locations: Vec<DiskLocation> = [dir, volume, rbd, device].into_iter().flatten().collect();
+    if locations.len() == 1 { locations.pop() } else { None }
 }
 
 /// The guests of a tree without errors.
 pub(super) fn resolve(tree: &DocumentTree, files: &FileSets) -> GuestSpecs {
-    let to_guest = |document: GuestDocument<'_>| {
-        let (name, path) = (ResourceId::from(document.name), domain_path(document.name));
-        let source = files.of_resource(&name).and_then(|set| set.files().find(|(file_path, _)| **file_path == path));
-        let text = source.and_then(|(_, source)| files.templates.get(&source.template));
-        let guest = Guest {
-            uuid: document.uuid(),
-            memory: document.raw.memory.0,
-            cpus: document.raw.cpus.unwrap_or(1),
-            disks: document.disks().into_iter().map(|(_, id, disk)| (id, disk)).collect(),
-            bridges: document.networks().map(|(card, _)| card.bridge.0.clone()).collect(),
-            cdroms: document.cdroms(),
-            cloud_init: document.raw.cloud_init.is_some(),
-            tpm: document.first_disk_dir().filter(|_| document.raw.tpm == Some(true)),
-            has_custom_domain: document.raw.domain.is_some(),
-            shutdown_timeout: document.shutdown_timeout(),
-            domain: Digest::of(text.map_or("", String::as_str).as_bytes()),
-        };
-        (name, Arc::new(guest))
-    };
-    let (defaults, hosts) = (GuestNetwork::default(), tree.clusters().next().and_then(|(_, raw)| raw.hosts.as_ref()));
-    GuestSpecs {
-        all: tree.guests().map(|(doc, raw)| to_guest(GuestDocument::from_tree(tree, &doc.name, raw))).collect(),
-        images: tree
-            .clusters()
-            .flat_map(|(_, raw)| raw.images.iter().flatten())
-            .map(|(name, _)| name.clone())
-            .collect(),
-        network: hosts.map_or(defaults, |raw| GuestNetwork {
-            link: raw.link.map_or(defaults.link, usize::from),
-            connect: raw.connect.unwrap_or(defaults.connect),
-            first_port: raw.first_port.unwrap_or(defaults.first_port),
-        }),
+    let mut specs = GuestSpecs::default();
+    for (doc, raw) in tree.guests() {
+        let guest = GuestDocument::from_tree(tree, &doc.name, raw).to_guest(files);
+        specs.all.insert(ResourceId::new(doc.name.as_str()), Arc::new(guest));
     }
+    let Some(cluster) = tree.cluster() else { return specs };
+    specs.images = cluster.images.iter().flatten().map(|(name, _)| name.clone()).collect();
+    if let Some(hosts) = &cluster.hosts {
+        let defaults = GuestNetwork::default();
+        specs.network = GuestNetwork {
+            link: hosts.link.map_or(defaults.link, usize::from),
+            connect: hosts.connect.unwrap_or(defaults.connect),
+            first_port: hosts.first_port.unwrap_or(defaults.first_port),
+        };
+    }
+    specs
 }

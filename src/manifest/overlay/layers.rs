@@ -10,11 +10,11 @@
 //! Deliberately absent: reading folders. [`with_bases`] asks its caller for the files of a base.
 
 use super::OverlayDocument;
-use crate::Purpose;
 use crate::SourceFile;
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::yaml::tree::{self, SourceSpan, YamlDocument, YamlNode, YamlValue};
+use crate::yaml::tree::{self, SourceSpan, YamlDocument, YamlNode};
+use hafen_model::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The longest chain of bases. Two or three are enough in practice.
@@ -31,7 +31,7 @@ pub(super) struct OverlayLayer {
     pub bases: Vec<usize>,
 }
 
-/// Adds the files of all bases that these files refer to, and of the bases of those. `read` returns the files of a
+/// Adds the files of all bases that these files refer to, and of the bases of those. `read_dir` returns the files of a
 /// folder, or none if the folder does not exist. It gets the folder's path relative to the same folder as the paths of
 /// `files`; the path begins with `..` if the base is outside that folder.
 pub fn with_bases<E>(
@@ -58,48 +58,65 @@ pub fn with_bases<E>(
 /// is inside another, or because no cluster uses some file.
 pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     let bases: BTreeSet<String> = files.iter().flat_map(base_dirs_in).collect();
-    let is_in_base = |path: &str| bases.iter().any(|base| dir_contains(base, path));
-    let has_overlay = |file: &&SourceFile| {
-        let parse = || tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[*file]));
-        mentions_overlays(file) && parse().iter().any(|document| is_overlay(&document.root))
-    };
-    let top_overlays = files.iter().filter(|file| !is_in_base(&file.path)).filter(has_overlay);
-    let top_dirs: BTreeSet<&str> = top_overlays.map(|file| parent_dir(&file.path)).collect();
-    let is_within = |dir: &str, path: &str| dir.is_empty() || dir_contains(dir, path);
-    let are_nested = top_dirs.iter().any(|a| top_dirs.iter().any(|b| a != b && is_within(a, &format!("{b}/"))));
-    let is_used = |file: &SourceFile| is_in_base(&file.path) || top_dirs.iter().any(|dir| is_within(dir, &file.path));
-    match top_dirs.len() > 1 && !are_nested && files.iter().all(is_used) {
-        true => top_dirs.into_iter().map(str::to_owned).collect(),
-        false => Vec::new(),
+    let mut own_files = Vec::new();
+    let mut top_dirs = BTreeSet::new();
+    for file in files {
+        if bases.iter().any(|base| dir_contains(base, &file.path)) {
+            continue;
+        }
+        own_files.push(file);
+        if !overlays_in(file).is_empty() {
+            top_dirs.insert(parent_dir(&file.path));
+        }
     }
+    let are_nested = top_dirs.iter().any(|a| top_dirs.iter().any(|b| a != b && is_within(a, &format!("{b}/"))));
+    let are_all_used = own_files.iter().all(|file| top_dirs.iter().any(|dir| is_within(dir, &file.path)));
+    if top_dirs.len() <= 1 || are_nested || !are_all_used {
+        return Vec::new();
+    }
+    top_dirs.into_iter().map(str::to_owned).collect()
 }
 
-/// A quick test, so that only the few files that can contain an overlay are parsed here.
-fn mentions_overlays(file: &SourceFile) -> bool {
-    file.text().is_some_and(|text| text.contains("Overlay"))
+/// Like [`dir_contains`], but the root directory contains every path.
+fn is_within(dir: &str, path: &str) -> bool {
+    dir.is_empty() || dir_contains(dir, path)
+}
+
+/// The roots of the Overlay documents in a file.
+fn overlays_in(file: &SourceFile) -> Vec<YamlNode> {
+    // Few files contain an overlay, and the others need not be parsed here.
+    if !file.text().is_some_and(|text| text.contains("Overlay")) {
+        return Vec::new();
+    }
+    tree::parse_ignoring_errors(file).into_iter().map(|document| document.root).filter(is_overlay).collect()
 }
 
 /// The folders that the overlays in a file use as bases.
 fn base_dirs_in(file: &SourceFile) -> Vec<String> {
-    if !mentions_overlays(file) {
-        return Vec::new();
-    }
-    let documents = tree::parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[file]));
-    let overlays = documents.iter().map(|document| &document.root).filter(|root| is_overlay(root));
-    overlays.flat_map(declared_bases).filter_map(|(text, _)| resolve_base(parent_dir(&file.path), text)).collect()
+    let overlays = overlays_in(file);
+    overlays.iter().flat_map(|root| declared_bases(root, &file.path)).filter_map(|base| base.dir).collect()
 }
 
 pub(super) fn is_overlay(root: &YamlNode) -> bool {
-    root.get("kind").and_then(YamlNode::as_str) == Some("Overlay")
+    root.kind() == Some(Kind::Overlay)
 }
 
-/// The bases of an overlay as written, with their places.
-fn declared_bases(root: &YamlNode) -> Vec<(&str, SourceSpan)> {
-    let list = match root.get_path(&["spec", "bases"]).map(|node| &node.value) {
-        Some(YamlValue::List(items)) => items.as_slice(),
-        Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => &[],
-    };
-    list.iter().filter_map(|item| Some((item.as_str()?, item.span))).collect()
+/// An item of the `bases` of an overlay.
+struct DeclaredBase {
+    /// None: the item is not a relative path.
+    dir: Option<String>,
+    span: SourceSpan,
+}
+
+/// The bases of an overlay in the file at `path`.
+fn declared_bases(root: &YamlNode, path: &str) -> Vec<DeclaredBase> {
+    let mut bases = Vec::new();
+    for item in root.items_at(&["spec", "bases"]) {
+        if let Some(text) = item.as_str() {
+            bases.push(DeclaredBase { dir: resolve_base(parent_dir(path), text), span: item.span });
+        }
+    }
+    bases
 }
 
 /// The folder of a file, without a slash at the end. Empty: the folder from which the paths are counted.
@@ -131,10 +148,14 @@ fn resolve_base(dir: &str, base: &str) -> Option<String> {
 /// lead higher up.
 fn dir_contains(dir: &str, path: &str) -> bool {
     if dir.split('/').all(|part| part.is_empty() || part == "..") && !dir.starts_with('/') {
-        let parent_steps = |path: &str| path.split('/').take_while(|part| *part == "..").count();
         return parent_steps(path) <= parent_steps(dir);
     }
     path.strip_prefix(dir).is_some_and(|rest| rest.starts_with('/'))
+}
+
+/// The number of `..` at the beginning of a path.
+fn parent_steps(path: &str) -> usize {
+    path.split('/').take_while(|part| *part == "..").count()
 }
 
 /// Sorts the documents into layers. None: a finding gives the reason why this is impossible.
@@ -144,27 +165,18 @@ pub(super) fn build_layers(
     documents: Vec<(usize, YamlDocument)>,
     report: &mut FindingReport,
 ) -> Option<Vec<OverlayLayer>> {
-    let path_of = |file: usize| files[file].path.as_str();
-    // For each overlay, its bases: the resolved folder and the place where it is written.
-    let mut overlay_bases: Vec<Vec<(Option<String>, SourceSpan)>> = Vec::new();
-    for overlay in overlays {
-        let dir = parent_dir(path_of(overlay.file));
-        overlay_bases.push(
-            declared_bases(&overlay.root).into_iter().map(|(text, span)| (resolve_base(dir, text), span)).collect(),
-        );
-    }
-    let base_dirs: BTreeSet<String> = overlay_bases.iter().flatten().filter_map(|(dir, _)| dir.clone()).collect();
-    let innermost_base =
-        |file: usize| base_dirs.iter().filter(|dir| dir_contains(dir, path_of(file))).max_by_key(|dir| dir_depth(dir));
+    let overlay_bases: Vec<Vec<DeclaredBase>> =
+        overlays.iter().map(|overlay| declared_bases(&overlay.root, &files[overlay.file].path)).collect();
+    let base_dirs: BTreeSet<String> = overlay_bases.iter().flatten().filter_map(|base| base.dir.clone()).collect();
     let mut overlay_by_dir: BTreeMap<Option<&String>, usize> = BTreeMap::new();
     for (index, overlay) in overlays.iter().enumerate() {
-        if let Some(first) = overlay_by_dir.insert(innermost_base(overlay.file), index) {
-            let location = report.format_location(overlays[first].file, overlays[first].name_span());
+        if let Some(first) = overlay_by_dir.insert(innermost_base(&base_dirs, files[overlay.file]), index) {
+            let location = report.format_location(overlays[first].file, overlays[first].root.name_span());
             let message = format!("this folder already has an Overlay at {location}");
             let help = "a folder has one Overlay; if these are two clusters, give each a folder of its own and name one: \
                         `hafen plan FOLDER`, for a push `path` in the Cluster's `source`, for the first one also \
                         `git push -o path=FOLDER` (`hafen validate` looks at all of them)";
-            report.add(Code::SeveralOverlays, overlay.file, overlay.name_span(), message, Some(help.to_owned()));
+            report.add(Code::SeveralOverlays, overlay.file, overlay.root.name_span(), message, Some(help.to_owned()));
             return None;
         }
     }
@@ -173,32 +185,32 @@ pub(super) fn build_layers(
         overlays,
         overlay_bases: &overlay_bases,
         overlay_by_dir: &overlay_by_dir,
-        layers_in_order: Vec::new(),
+        layers: Vec::new(),
+        layer_dirs: Vec::new(),
         overlay_chain: Vec::new(),
     };
     let Some(top_overlay) = overlay_by_dir.get(&None) else {
         // Every overlay is the base of another one, so there is a cycle. Follow the bases from any overlay to report
         // it.
         let first = *overlay_by_dir.values().next()?;
-        walker.visit_overlay(Some(first), innermost_base(overlays[first].file), None, report);
+        walker.visit_overlay(Some(first), innermost_base(&base_dirs, files[overlays[first].file]), None, report);
         return None;
     };
     walker.visit_overlay(Some(*top_overlay), None, None, report)?;
-    let layers_in_order = walker.layers_in_order;
-    let to_layer = |(_, overlay, bases): &(_, Option<usize>, Vec<usize>)| OverlayLayer {
-        overlay: *overlay,
-        documents: Vec::new(),
-        bases: bases.clone(),
-    };
-    let mut layers: Vec<OverlayLayer> = layers_in_order.iter().map(to_layer).collect();
+    let mut layers = walker.layers;
     for (file, document) in documents {
-        let base_dir = innermost_base(file);
-        // `order` contains every folder that can hold a document here. Skip the document if its folder is not there.
-        if let Some(index) = layers_in_order.iter().position(|(dir, _, _)| *dir == base_dir) {
+        let base_dir = innermost_base(&base_dirs, files[file]);
+        // A base of an overlay that this cluster does not use has no layer, so its documents are skipped.
+        if let Some(index) = walker.layer_dirs.iter().position(|dir| *dir == base_dir) {
             layers[index].documents.push((file, document));
         }
     }
     Some(layers)
+}
+
+/// The base that a file belongs to. Returns `None` if the file belongs to the cluster itself.
+fn innermost_base<'a>(base_dirs: &'a BTreeSet<String>, file: &SourceFile) -> Option<&'a String> {
+    base_dirs.iter().filter(|dir| dir_contains(dir, &file.path)).max_by_key(|dir| dir_depth(dir))
 }
 
 fn dir_depth(dir: &str) -> usize {
@@ -210,10 +222,12 @@ fn dir_depth(dir: &str) -> usize {
 struct LayerWalker<'a> {
     files: &'a [&'a SourceFile],
     overlays: &'a [OverlayDocument],
-    overlay_bases: &'a [Vec<(Option<String>, SourceSpan)>],
+    overlay_bases: &'a [Vec<DeclaredBase>],
     overlay_by_dir: &'a BTreeMap<Option<&'a String>, usize>,
-    /// The layers so far: folder, overlay and bases of each.
-    layers_in_order: Vec<(Option<&'a String>, Option<usize>, Vec<usize>)>,
+    /// The layers so far, without their documents.
+    layers: Vec<OverlayLayer>,
+    /// The directory of each layer. None: the layer is the cluster itself.
+    layer_dirs: Vec<Option<&'a String>>,
     /// The chain of overlays that led to the current one.
     overlay_chain: Vec<usize>,
 }
@@ -227,51 +241,47 @@ impl<'a> LayerWalker<'a> {
         referenced_at: Option<(usize, SourceSpan)>,
         report: &mut FindingReport,
     ) -> Option<usize> {
-        let mut report_bad_base = |message: String, help: &str| {
-            let (file, span) = referenced_at.unwrap_or_default();
-            report.add(Code::BadBase, file, span, message, Some(help.to_owned()));
-        };
-        if let Some(overlay) = overlay
-            && let Some(cycle_start) = self.overlay_chain.iter().position(|other| *other == overlay)
-        {
-            let display_dir = |overlay: &usize| match parent_dir(&self.files[self.overlays[*overlay].file].path) {
-                "" => ".".to_owned(),
-                dir => dir.to_owned(),
-            };
-            let cycle: Vec<String> =
-                self.overlay_chain[cycle_start..].iter().chain([&overlay]).map(display_dir).collect();
-            report_bad_base(format!("the bases form a cycle: {}", cycle.join(" → ")), "take one of them out");
+        let location = referenced_at.unwrap_or_default();
+        if let Some(cycle) = overlay.and_then(|overlay| self.cycle_through(overlay)) {
+            let message = format!("the bases form a cycle: {}", cycle.join(" → "));
+            report_bad_base(location, &message, "take one of them out", report);
             return None;
         }
         if self.overlay_chain.len() > MAX_BASE_DEPTH {
-            report_bad_base(
-                format!("more than {MAX_BASE_DEPTH} bases, each the base of the one before"),
-                "put some of them together",
-            );
+            let message = format!("more than {MAX_BASE_DEPTH} bases, each the base of the one before");
+            report_bad_base(location, &message, "put some of them together", report);
             return None;
         }
-        if self.layers_in_order.len() > MAX_BASES {
-            report_bad_base(format!("more than {MAX_BASES} bases"), "put some of them together");
+        if self.layers.len() > MAX_BASES {
+            report_bad_base(location, &format!("more than {MAX_BASES} bases"), "put some of them together", report);
             return None;
         }
-        let mut bases = Vec::new();
-        let mut all_bases_valid = true;
-        self.overlay_chain.extend(overlay);
-        for (base, span) in overlay.map_or(&[][..], |overlay| self.overlay_bases[overlay].as_slice()) {
-            let file = overlay.map_or(0, |overlay| self.overlays[overlay].file);
-            match self.visit_base(base.as_ref(), (file, *span), report) {
-                Some(index) => bases.push(index),
-                None => all_bases_valid = false,
-            }
+        let bases = match overlay {
+            Some(overlay) => self.visit_bases(overlay, report)?,
+            None => Vec::new(),
+        };
+        self.layers.push(OverlayLayer { overlay, documents: Vec::new(), bases });
+        self.layer_dirs.push(dir);
+        Some(self.layers.len() - 1)
+    }
+
+    /// The directories of the cycle that visiting this overlay would close.
+    fn cycle_through(&self, overlay: usize) -> Option<Vec<&'a str>> {
+        let start = self.overlay_chain.iter().position(|other| *other == overlay)?;
+        let cycle = self.overlay_chain[start..].iter().chain([&overlay]);
+        Some(cycle.map(|index| display_dir(parent_dir(&self.files[self.overlays[*index].file].path))).collect())
+    }
+
+    /// Adds the bases of an overlay and returns their positions. It continues after a bad base, to report all of them.
+    fn visit_bases(&mut self, overlay: usize, report: &mut FindingReport) -> Option<Vec<usize>> {
+        let file = self.overlays[overlay].file;
+        let mut positions = Vec::new();
+        self.overlay_chain.push(overlay);
+        for base in &self.overlay_bases[overlay] {
+            positions.push(self.visit_base(base.dir.as_ref(), (file, base.span), report));
         }
-        if overlay.is_some() {
-            self.overlay_chain.pop();
-        }
-        if !all_bases_valid {
-            return None;
-        }
-        self.layers_in_order.push((dir, overlay, bases));
-        Some(self.layers_in_order.len() - 1)
+        self.overlay_chain.pop();
+        positions.into_iter().collect()
     }
 
     fn visit_base(
@@ -280,24 +290,24 @@ impl<'a> LayerWalker<'a> {
         referenced_at: (usize, SourceSpan),
         report: &mut FindingReport,
     ) -> Option<usize> {
-        let mut report_bad_base = |message: String, help: &str| {
-            report.add(Code::BadBase, referenced_at.0, referenced_at.1, message, Some(help.to_owned()));
-            None
-        };
         let syntax_help =
             "a base is a folder of the same repository, written relative to the folder of this file: `../../base`";
         let Some(dir) = base_dir else {
-            return report_bad_base("this is not the path of a base".to_owned(), syntax_help);
+            report_bad_base(referenced_at, "this is not the path of a base", syntax_help, report);
+            return None;
         };
         let overlay = self.overlay_by_dir.get(&base_dir).copied();
         let is_cycle = overlay.is_some_and(|overlay| self.overlay_chain.contains(&overlay));
-        if !is_cycle && self.layers_in_order.iter().any(|(other, _, _)| *other == base_dir) {
+        if !is_cycle && self.layer_dirs.contains(&base_dir) {
             let help = "take one of them out: its documents would be there twice";
-            return report_bad_base(format!("`{dir}` is a base already, of this overlay or of another base"), help);
+            let message = format!("`{dir}` is a base already, of this overlay or of another base");
+            report_bad_base(referenced_at, &message, help, report);
+            return None;
         }
         if !self.files.iter().any(|file| dir_contains(dir, &file.path)) {
-            let display_dir = if dir.is_empty() { "." } else { dir };
-            return report_bad_base(format!("there are no manifests below `{display_dir}`"), syntax_help);
+            let message = format!("there are no manifests below `{}`", display_dir(dir));
+            report_bad_base(referenced_at, &message, syntax_help, report);
+            return None;
         }
         self.visit_overlay(overlay, base_dir, Some(referenced_at), report)
     }
@@ -308,6 +318,14 @@ pub(super) fn base_files(layers: &[OverlayLayer], overlays: &[OverlayDocument]) 
     let bases = layers.split_last().map_or(&[][..], |(_, bases)| bases);
     let overlay_files = bases.iter().filter_map(|layer| layer.overlay).map(|overlay| overlays[overlay].file);
     bases.iter().flat_map(|layer| layer.documents.iter().map(|(file, _)| *file)).chain(overlay_files).collect()
+}
+
+fn display_dir(dir: &str) -> &str {
+    if dir.is_empty() { "." } else { dir }
+}
+
+fn report_bad_base((file, span): (usize, SourceSpan), message: &str, help: &str, report: &mut FindingReport) {
+    report.add(Code::BadBase, file, span, message, Some(help.to_owned()));
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@
 //! were written like that. Later steps see only the result. Without an Overlay nothing changes, and `${` is normal
 //! text.
 //!
-//! The steps: `folders` finds the files of each base → `variables` replaces each `${name}` by its value → `patches`
+//! The steps: `layers` finds the files of each base → `variables` replaces each `${name}` by its value → `patches`
 //! changes and removes documents of the bases → [`coerce_to_schema`] converts numbers to text where a field needs text.
 //!
 //! Invariants: every value keeps the place where it is written, in whichever file, and how it was moved
@@ -25,7 +25,6 @@ use super::findings::FindingReport;
 use super::schema::json_schema::ManifestSchemas;
 use super::schema::structure;
 use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
-use hafen_model::Kind;
 use serde_json::Value as Json;
 
 pub use layers::{cluster_dirs, with_bases};
@@ -54,18 +53,18 @@ pub(super) enum ProvenanceKind {
 
 impl Provenance {
     /// A note for findings that names the origin of the value.
-    pub fn describe(&self, format_location: impl Fn(usize, SourceSpan) -> String) -> Option<String> {
+    pub fn describe(&self, format_location: impl Fn(usize, SourceSpan) -> String) -> String {
         let used_at = format_location(self.used_at.0, self.used_at.1);
         match &self.kind {
-            ProvenanceKind::Variable { name, .. } => Some(format!("it is the value of `{name}`, used at {used_at}")),
+            ProvenanceKind::Variable { name, .. } => format!("it is the value of `{name}`, used at {used_at}"),
             ProvenanceKind::Text { original_text, variables } => {
-                let describe_variable = |(name, location): &(String, (usize, SourceSpan))| {
-                    format!("`{name}` is set at {}", format_location(location.0, location.1))
-                };
-                let descriptions: Vec<String> = variables.iter().map(describe_variable).collect();
-                Some(format!("it comes from `{original_text}`: {}", descriptions.join(", ")))
+                let mut descriptions = Vec::new();
+                for (name, (file, span)) in variables {
+                    descriptions.push(format!("`{name}` is set at {}", format_location(*file, *span)));
+                }
+                format!("it comes from `{original_text}`: {}", descriptions.join(", "))
             }
-            ProvenanceKind::Patch { target } => Some(format!("it is a patch of {target} at {used_at}")),
+            ProvenanceKind::Patch { target } => format!("it is a patch of {target} at {used_at}"),
         }
     }
 }
@@ -75,19 +74,6 @@ pub(super) struct OverlayDocument {
     file: usize,
     root: YamlNode,
     spec: RawOverlay,
-}
-
-impl OverlayDocument {
-    fn name_span(&self) -> SourceSpan {
-        self.root.get_path(&["metadata", "name"]).map_or_else(|| self.root.head_span(), YamlNode::head_span)
-    }
-
-    fn spec_list(&self, field: &str) -> &[YamlNode] {
-        match self.root.get_path(&["spec", field]).map(|node| &node.value) {
-            Some(YamlValue::List(items)) => items,
-            Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => &[],
-        }
-    }
 }
 
 /// The documents of one cluster, in their final order. Overlay documents are not included.
@@ -124,18 +110,27 @@ fn merge_layers(
         document.is_truncated |= !variables.substitute(*file, &mut document.root, report);
     }
     for overlay in &mut overlays {
-        let file = overlay.file;
-        let patches = child_mut(&mut overlay.root, "spec").and_then(|spec| child_mut(spec, "patches"));
-        if let Some(YamlNode { value: YamlValue::List(patches), .. }) = patches {
-            for patch in patches {
-                for section_name in ["labels", "spec"] {
-                    if let Some(section) = child_mut(patch, section_name)
-                        && !variables.substitute(file, section, report)
-                    {
-                        // A finding already reports this reference. Make this part of the patch empty, so that it
-                        // changes nothing.
-                        section.value = YamlValue::Map(Vec::new());
-                    }
+        substitute_in_patches(overlay, &mut variables, report);
+    }
+
+    /// Replaces the variables in the `labels` and the `spec` of each patch.
+    fn substitute_in_patches(
+        overlay: &mut OverlayDocument,
+        variables: &mut variables::OverlayVariables,
+        report: &mut FindingReport,
+    ) {
+        let Some(YamlNode { value: YamlValue::List(patches), .. }) = overlay.root.get_path_mut(&["spec", "patches"])
+        else {
+            return;
+        };
+        for patch in patches {
+            for section_name in ["labels", "spec"] {
+                if let Some(section) = patch.get_path_mut(&[section_name])
+                    && !variables.substitute(overlay.file, section, report)
+                {
+                    // A finding already reports this reference. Make this part of the patch empty, so that it changes
+                    // nothing.
+                    section.value = YamlValue::Map(Vec::new());
                 }
             }
         }
@@ -164,8 +159,7 @@ fn merge_layers(
     }
     let mut documents = merged_layers.pop().unwrap_or_default();
     for (_, document) in &mut documents {
-        let kind = document.root.get("kind").and_then(YamlNode::as_str);
-        if let Some(kind) = Kind::ALL.into_iter().find(|candidate| Some(candidate.as_str()) == kind) {
+        if let Some(kind) = document.root.kind() {
             coerce_to_schema(schemas, schemas.for_kind(kind), &mut document.root);
         }
     }
@@ -198,49 +192,39 @@ fn read_overlay(
 /// Gives the values of variables the type that their fields need: for a text field, a number becomes text.
 fn coerce_to_schema(schemas: &ManifestSchemas, schema: &Json, node: &mut YamlNode) {
     let schema = schemas.resolve_ref(schema);
-    let type_of = |schema: &Json| schemas.resolve_ref(schema).get("type").and_then(Json::as_str).map(str::to_owned);
-    let node_type = match &node.value {
-        YamlValue::Map(_) => "object",
-        YamlValue::List(_) => "array",
-        YamlValue::Scalar(_) => "string",
-    };
     match &mut node.value {
         YamlValue::Scalar(scalar) => {
-            let is_text = type_of(schema).as_deref() == Some(node_type) || schema.get("oneOf").is_some();
-            scalar.is_plain &= node.span.provenance_id == 0 || !is_text;
+            let needs_text = schemas.type_of(schema) == Some("string") || schema.get("oneOf").is_some();
+            if needs_text && node.span.provenance_id != 0 {
+                scalar.is_plain = false;
+            }
         }
-        YamlValue::Map(_) | YamlValue::List(_) => {
-            let alternatives = schema.get("anyOf").and_then(Json::as_array);
-            let matches_type = |schema: &&Json| type_of(schema).as_deref() == Some(node_type);
-            let schema = alternatives
-                .and_then(|candidates| candidates.iter().find(matches_type))
-                .map_or(schema, |alternative| schemas.resolve_ref(alternative));
-            match &mut node.value {
-                YamlValue::Map(entries) => {
-                    for entry in entries {
-                        let field = schema.get("properties").and_then(|fields| fields.get(&entry.key.text));
-                        let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
-                        if let Some(schema) = field.or(additional_schema) {
-                            coerce_to_schema(schemas, schema, &mut entry.value);
-                        }
-                    }
+        YamlValue::Map(entries) => {
+            let schema = alternative_of_type(schemas, schema, "object");
+            let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
+            for entry in entries {
+                if let Some(field_schema) = schema["properties"].get(&entry.key.text).or(additional_schema) {
+                    coerce_to_schema(schemas, field_schema, &mut entry.value);
                 }
-                YamlValue::List(items) => {
-                    if let Some(schema) = schema.get("items") {
-                        items.iter_mut().for_each(|item| coerce_to_schema(schemas, schema, item));
-                    }
-                }
-                YamlValue::Scalar(_) => {}
+            }
+        }
+        YamlValue::List(items) => {
+            let Some(item_schema) = alternative_of_type(schemas, schema, "array").get("items") else { return };
+            for item in items {
+                coerce_to_schema(schemas, item_schema, item);
             }
         }
     }
 }
 
-fn child_mut<'a>(node: &'a mut YamlNode, key: &str) -> Option<&'a mut YamlNode> {
-    match &mut node.value {
-        YamlValue::Map(entries) => entries.iter_mut().find(|entry| entry.key.text == key).map(|entry| &mut entry.value),
-        YamlValue::List(_) | YamlValue::Scalar(_) => None,
+/// The branch of an `anyOf` that has this type, or the schema itself if there is none.
+fn alternative_of_type<'a>(schemas: &'a ManifestSchemas, schema: &'a Json, type_name: &str) -> &'a Json {
+    for alternative in schema["anyOf"].as_array().into_iter().flatten() {
+        if schemas.type_of(alternative) == Some(type_name) {
+            return schemas.resolve_ref(alternative);
+        }
     }
+    schema
 }
 
 #[cfg(test)]

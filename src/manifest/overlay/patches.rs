@@ -12,22 +12,71 @@
 
 use super::variables::set_provenance;
 use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::listing::{join_field_path, map_entries};
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::listing::join_field_path;
 use crate::yaml::scalar::ResolvedScalar;
 use crate::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
-use hafen_model::text::suggest;
 use std::collections::BTreeMap;
+use std::fmt;
 
 type FileDocuments = [(usize, YamlDocument)];
-type PatchTarget<'a> = (&'a str, &'a str);
 
-/// The fields that this overlay has set or removed so far, with their places.
+/// The document that a patch changes.
+#[derive(Clone, Copy, PartialEq)]
+struct PatchTarget<'a> {
+    kind: &'a str,
+    name: &'a str,
+}
+
+impl PatchTarget<'_> {
+    /// An owned key, so that documents can be changed while their index exists.
+    fn key(self) -> (String, String) {
+        (self.kind.to_owned(), self.name.to_owned())
+    }
+}
+
+impl fmt::Display for PatchTarget<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} `{}`", self.kind, self.name)
+    }
+}
+
+/// The fields that this overlay has set or removed so far, by the index of the document and the path of the field.
 #[derive(Default)]
 struct PatchedFields {
     set: BTreeMap<(usize, String), SourceSpan>,
     removed: BTreeMap<(usize, String), SourceSpan>,
+}
+
+impl PatchedFields {
+    /// The place of a patch that changed anything in this document.
+    fn any_in(&self, document_index: usize) -> Option<SourceSpan> {
+        let mut fields = self.set.iter().chain(&self.removed);
+        fields.find(|((index, _), _)| *index == document_index).map(|(_, span)| *span)
+    }
+
+    /// The place of an earlier patch that set this field, or removed it or a field above it.
+    fn conflict_with_set(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
+        if let Some(span) = self.set.get(&(document_index, path.to_owned())) {
+            return Some(*span);
+        }
+        for ((index, removed_path), span) in &self.removed {
+            if *index == document_index && is_at_or_below(path, removed_path) {
+                return Some(*span);
+            }
+        }
+        None
+    }
+
+    /// The place of an earlier patch that set this field or a field below it, or removed it.
+    fn conflict_with_remove(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
+        for ((index, set_path), span) in &self.set {
+            if *index == document_index && is_at_or_below(set_path, path) {
+                return Some(*span);
+            }
+        }
+        self.removed.get(&(document_index, path.to_owned())).copied()
+    }
 }
 
 struct Patcher<'a, 'r> {
@@ -37,8 +86,8 @@ struct Patcher<'a, 'r> {
     report: &'a mut FindingReport<'r>,
 }
 
-/// Changes the documents of the bases. `own` are the documents in the overlay's own folder, which it cannot patch.
-/// `check_fully_read` is false if a file could not be read: a patch may mean a document in it.
+/// Changes the documents of the bases. `own_documents` are the documents in the overlay's own folder, which it cannot
+/// patch. `all_files_read` is false if a file could not be read: a patch may mean a document in it.
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
     overlay: &OverlayDocument,
@@ -47,11 +96,11 @@ pub(super) fn apply(
     provenances: &mut Vec<Provenance>,
     report: &mut FindingReport,
 ) {
-    let index_by_name: BTreeMap<(String, String), usize> = indexes_by_name(documents).collect();
+    let index_by_name = indexes_by_name(documents);
     let mut patcher = Patcher { file: overlay.file, patched_fields: PatchedFields::default(), provenances, report };
-    for patch in overlay.spec_list("patches") {
+    for patch in overlay.root.items_at(&["spec", "patches"]) {
         let Some((target, span)) = patch_target(patch) else { continue };
-        match index_by_name.get(&(target.0.to_owned(), target.1.to_owned())) {
+        match index_by_name.get(&target.key()) {
             Some(document_index) => {
                 patcher.apply_patch(*document_index, &mut documents[*document_index], target, patch)
             }
@@ -62,39 +111,19 @@ pub(super) fn apply(
         }
     }
     let mut removed_indexes = Vec::new();
-    for item in overlay.spec_list("remove") {
+    for item in overlay.root.items_at(&["spec", "remove"]) {
         let Some((target, span)) = patch_target(item) else { continue };
-        let Some(document_index) = index_by_name.get(&(target.0.to_owned(), target.1.to_owned())) else {
+        let Some(document_index) = index_by_name.get(&target.key()) else {
             if all_files_read {
                 report_unknown_target(target, (overlay.file, span), documents, own_documents, patcher.report);
             }
             continue;
         };
-        let earlier_patch = patcher
-            .patched_fields
-            .set
-            .iter()
-            .chain(&patcher.patched_fields.removed)
-            .find(|((patched_index, _), _)| patched_index == document_index);
-        if let Some((_, earlier_span)) = earlier_patch {
-            let location = patcher.report.format_location(overlay.file, *earlier_span);
-            let message = format!("{} `{}` is left out, and patched at {location}", target.0, target.1);
-            patcher.report.add(
-                Code::DuplicatePatch,
-                overlay.file,
-                span,
-                message,
-                Some("keep one of the two".to_owned()),
-            );
+        if let Some(earlier_span) = patcher.patched_fields.any_in(*document_index) {
+            let location = patcher.report.format_location(overlay.file, earlier_span);
+            patcher.report_duplicate(span, format!("{target} is left out, and patched at {location}"));
         } else if removed_indexes.contains(document_index) {
-            let message = format!("{} `{}` is left out twice", target.0, target.1);
-            patcher.report.add(
-                Code::DuplicatePatch,
-                overlay.file,
-                span,
-                message,
-                Some("keep one of the two".to_owned()),
-            );
+            patcher.report_duplicate(span, format!("{target} is left out twice"));
         }
         removed_indexes.push(*document_index);
     }
@@ -107,25 +136,24 @@ pub(super) fn apply(
 
 /// The position of each document, by kind and name. If two documents have the same kind and name, the first is used;
 /// the second is reported elsewhere.
-fn indexes_by_name(documents: &FileDocuments) -> impl Iterator<Item = ((String, String), usize)> {
-    let index_entry = |(document_index, (_, document)): (usize, &(usize, YamlDocument))| {
-        let (kind, name) = kind_and_name(&document.root)?;
-        Some(((kind.to_owned(), name.to_owned()), document_index))
-    };
-    documents.iter().enumerate().rev().filter_map(index_entry)
+fn indexes_by_name(documents: &FileDocuments) -> BTreeMap<(String, String), usize> {
+    let mut indexes = BTreeMap::new();
+    for (index, (_, document)) in documents.iter().enumerate() {
+        if let Some(target) = kind_and_name(&document.root) {
+            indexes.entry(target.key()).or_insert(index);
+        }
+    }
+    indexes
 }
 
 fn kind_and_name(root: &YamlNode) -> Option<PatchTarget<'_>> {
-    Some((
-        root.get("kind").and_then(YamlNode::as_str)?,
-        root.get_path(&["metadata", "name"]).and_then(YamlNode::as_str)?,
-    ))
+    Some(PatchTarget { kind: root.str_at(&["kind"])?, name: root.name()? })
 }
 
 /// The kind and name of the document that a patch changes, and the place of that name.
 fn patch_target(patch: &YamlNode) -> Option<(PatchTarget<'_>, SourceSpan)> {
     let name = patch.get("name")?;
-    Some(((patch.get("kind")?.as_str()?, name.as_str()?), name.span))
+    Some((PatchTarget { kind: patch.str_at(&["kind"])?, name: name.as_str()? }, name.span))
 }
 
 fn report_unknown_target(
@@ -139,27 +167,22 @@ fn report_unknown_target(
     if documents.iter().any(|(_, document)| document.is_truncated) {
         return;
     }
-    let (kind, name) = target;
-    let base_targets = || documents.iter().filter_map(|(_, document)| kind_and_name(&document.root));
+    let PatchTarget { kind, name } = target;
+    let base_targets: Vec<PatchTarget> =
+        documents.iter().filter_map(|(_, document)| kind_and_name(&document.root)).collect();
     let own_document = own_documents.iter().find(|(_, document)| kind_and_name(&document.root) == Some(target));
-    let nearest = suggest::closest_match(
-        name,
-        base_targets().filter(|(other_kind, _)| *other_kind == kind).map(|(_, name)| name),
-    );
     let (message, help) = if let Some((file, document)) = own_document {
         let location = report.format_location(*file, document.root.head_span());
-        (format!("{kind} `{name}` is of this overlay itself"), format!("change it where it is written, {location}"))
-    } else if let Some((other, _)) = base_targets().find(|(_, other)| *other == name) {
-        (
-            format!("`{name}` is a {other}, not a {kind}"),
-            format!("write `kind: {other}`; a patch does not change the kind"),
-        )
+        (format!("{target} is of this overlay itself"), format!("change it where it is written, {location}"))
+    } else if let Some(other) = base_targets.iter().find(|other| other.name == name) {
+        let help = format!("write `kind: {}`; a patch does not change the kind", other.kind);
+        (format!("`{name}` is a {}, not a {kind}", other.kind), help)
     } else {
-        let help = nearest.map_or_else(
-            || "a patch changes documents of the bases; write new ones as files beside the Overlay".to_owned(),
-            |nearest| format!("did you mean `{nearest}`?"),
-        );
-        (format!("there is no {kind} `{name}` in the bases"), help)
+        let names_of_kind = base_targets.iter().filter(|other| other.kind == kind).map(|other| other.name);
+        let help = did_you_mean(name, names_of_kind).unwrap_or_else(|| {
+            "a patch changes documents of the bases; write new ones as files beside the Overlay".to_owned()
+        });
+        (format!("there is no {target} in the bases"), help)
     };
     report.add(Code::UnknownPatchTarget, patch_location.0, patch_location.1, message, Some(help));
 }
@@ -174,7 +197,7 @@ impl Patcher<'_, '_> {
     ) {
         let (file, document) = file_document;
         let name_span = document.root.get_path(&["metadata", "name"]).map_or(document.root.span, YamlNode::head_span);
-        let kind = ProvenanceKind::Patch { target: format!("{} `{}`", target.0, target.1) };
+        let kind = ProvenanceKind::Patch { target: target.to_string() };
         self.provenances.push(Provenance {
             used_at: (name_span.file_or(*file), SourceSpan { provenance_id: 0, ..name_span }),
             kind,
@@ -183,23 +206,23 @@ impl Patcher<'_, '_> {
         let mut change_count = 0;
         if let Some(labels) = patch.get("labels") {
             change_count += 1;
-            let metadata = super::child_mut(&mut document.root, "metadata");
+            let metadata = document.root.get_path_mut(&["metadata"]);
             if let Some(labels_node) = metadata.and_then(|metadata| ensure_labels(metadata, labels.span)) {
                 self.merge(document_index, labels_node, labels, "metadata.labels", provenance_id);
             }
         }
         if let Some(fields) = patch.get("spec") {
             change_count += 1;
-            if let Some(spec) = super::child_mut(&mut document.root, "spec") {
+            if let Some(spec) = document.root.get_path_mut(&["spec"]) {
                 self.merge(document_index, spec, fields, "", provenance_id);
             }
         }
-        for path in list_items(patch.get("remove")) {
+        for path in patch.items_at(&["remove"]) {
             change_count += 1;
             self.remove_field(document_index, &mut document.root, target, path);
         }
         if change_count == 0 {
-            let message = format!("a patch of {} `{}` that changes nothing", target.0, target.1);
+            let message = format!("a patch of {target} that changes nothing");
             let help = "write `spec`, `labels` or `remove`".to_owned();
             self.report.add(Code::NoEffect, self.file, patch.head_span(), message, Some(help));
         }
@@ -214,7 +237,7 @@ impl Patcher<'_, '_> {
         path: &str,
         provenance_id: u32,
     ) {
-        for entry in map_entries(Some(patch)) {
+        for entry in patch.entries() {
             let path = join_field_path(path, &entry.key.text);
             if let YamlValue::Scalar(scalar) = &entry.value.value
                 && scalar.resolve() == ResolvedScalar::Null
@@ -224,17 +247,17 @@ impl Patcher<'_, '_> {
                 self.report.add(Code::NoValue, self.file, entry.key_span, message, Some(help));
                 continue;
             }
-            let is_map = |node: &YamlNode| matches!(node.value, YamlValue::Map(_));
+
             let YamlValue::Map(fields) = &mut target.value else { return };
             match fields.iter_mut().find(|field| field.key.text == entry.key.text) {
-                Some(field) if is_map(&field.value) && is_map(&entry.value) => {
+                Some(field) if field.value.is_map() && entry.value.is_map() => {
                     self.merge(document_index, &mut field.value, &entry.value, &path, provenance_id);
                 }
                 Some(field) => {
                     self.record_set_field(document_index, &entry.value, &path);
                     field.value = entry.value.clone();
                     set_provenance(&mut field.value, provenance_id);
-                    (field.key_span, field.key_span.provenance_id) = (entry.key_span, provenance_id);
+                    field.key_span = SourceSpan { provenance_id, ..entry.key_span };
                 }
                 None => {
                     self.record_set_field(document_index, &entry.value, &path);
@@ -261,24 +284,18 @@ impl Patcher<'_, '_> {
             self.report.add(Code::LimitExceeded, self.file, node.head_span(), "too many patched fields", None);
             return;
         }
-        let removed_ancestor =
-            self.patched_fields.removed.iter().find(|((patched_index, removed), _)| {
-                *patched_index == document_index && is_at_or_below(path, removed)
-            });
-        let earlier_span = self
-            .patched_fields
-            .set
-            .get(&(document_index, path.to_owned()))
-            .or(removed_ancestor.map(|(_, span)| span))
-            .copied();
-        self.report_if_duplicate(earlier_span, node.head_span(), path);
+        if let Some(earlier_span) = self.patched_fields.conflict_with_set(document_index, path) {
+            self.report_patched_twice(earlier_span, node.head_span(), path);
+        }
         self.patched_fields.set.insert((document_index, path.to_owned()), node.head_span());
     }
 
-    fn report_if_duplicate(&mut self, earlier_span: Option<SourceSpan>, span: SourceSpan, path: &str) {
-        let Some(earlier_span) = earlier_span else { return };
+    fn report_patched_twice(&mut self, earlier_span: SourceSpan, span: SourceSpan, path: &str) {
         let first_location = self.report.format_location(self.file, earlier_span);
-        let message = format!("`{path}` is patched already at {first_location}");
+        self.report_duplicate(span, format!("`{path}` is patched already at {first_location}"));
+    }
+
+    fn report_duplicate(&mut self, span: SourceSpan, message: String) {
         self.report.add(Code::DuplicatePatch, self.file, span, message, Some("keep one of the two".to_owned()));
     }
 
@@ -293,23 +310,17 @@ impl Patcher<'_, '_> {
             let message = format!("`{text}` is not the path of a field");
             return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, Some(help.to_owned()));
         };
-        let is_below_spec = segments.first().is_none_or(|first| first != "metadata");
-        let full_path: Vec<&str> =
-            is_below_spec.then_some("spec").into_iter().chain(segments.iter().map(String::as_str)).collect();
-        let is_removable = is_below_spec || matches!(full_path.as_slice(), ["metadata", "labels", ..]);
-        let earlier_set =
-            self.patched_fields.set.iter().find(|((patched_index, set_path), _)| {
-                *patched_index == document_index && is_at_or_below(set_path, text)
-            });
-        let earlier_span = earlier_set
-            .or_else(|| self.patched_fields.removed.get_key_value(&(document_index, text.to_owned())))
-            .map(|(_, span)| *span);
-        self.report_if_duplicate(earlier_span, path.span, text);
-        if earlier_span.is_some() {
+        let mut full_path: Vec<&str> = segments.iter().map(String::as_str).collect();
+        if full_path.first() != Some(&"metadata") {
+            full_path.insert(0, "spec");
+        }
+        let is_removable = matches!(full_path.as_slice(), ["spec", ..] | ["metadata", "labels", ..]);
+        if let Some(earlier_span) = self.patched_fields.conflict_with_remove(document_index, text) {
+            self.report_patched_twice(earlier_span, path.span, text);
             return;
         }
         if let Err(help) = remove_path(root, if is_removable { &full_path } else { &[] }) {
-            let message = format!("{} `{}` has no field `{text}`", target.0, target.1);
+            let message = format!("{target} has no field `{text}`");
             return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, help);
         }
         self.patched_fields.removed.insert((document_index, text.to_owned()), path.span);
@@ -325,22 +336,12 @@ fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>>
         return Err(Some("lists are replaced as a whole, by a patch of the list".to_owned()));
     };
     match fields.iter().position(|field| field.key.text == *first) {
-        None => {
-            let nearest = suggest::closest_match(first, fields.iter().map(|field| field.key.text.as_str()));
-            Err(nearest.map(|nearest| format!("did you mean `{nearest}`?")))
-        }
+        None => Err(did_you_mean(first, fields.iter().map(|field| field.key.text.as_str()))),
         Some(field_index) if rest.is_empty() => {
             fields.remove(field_index);
             Ok(())
         }
         Some(field_index) => remove_path(&mut fields[field_index].value, rest),
-    }
-}
-
-fn list_items(node: Option<&YamlNode>) -> &[YamlNode] {
-    match node.map(|node| &node.value) {
-        Some(YamlValue::List(items)) => items,
-        Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => &[],
     }
 }
 
@@ -352,10 +353,10 @@ fn ensure_labels(metadata: &mut YamlNode, span: SourceSpan) -> Option<&mut YamlN
         let key = YamlScalar { text: "labels".to_owned(), is_plain: true };
         fields.push(YamlEntry { key, key_span: span, value: YamlNode { span, value: YamlValue::Map(Vec::new()) } });
     }
-    super::child_mut(metadata, "labels")
+    metadata.get_path_mut(&["labels"])
 }
 
-/// Whether `path` is equal to `other` or below it.
+/// Whether `path` is equal to `ancestor` or below it.
 fn is_at_or_below(path: &str, ancestor: &str) -> bool {
     path.strip_prefix(ancestor).is_some_and(|rest| rest.is_empty() || rest.starts_with(['.', '[']))
 }
@@ -376,7 +377,10 @@ fn split_field_path(path: &str) -> Option<Vec<String>> {
             rest = &rest[end..];
         }
         if let Some(after) = rest.strip_prefix('.') {
-            rest = if after.is_empty() { return None } else { after };
+            if after.is_empty() {
+                return None;
+            }
+            rest = after;
         }
     }
     let is_valid = !segments.is_empty() && segments.iter().all(|segment| !segment.is_empty());

@@ -6,10 +6,10 @@
 //! Deliberately absent: checks of the contents of values and patches. The variable decides which values are valid, and
 //! the patched document decides which fields are valid. Both are checked when the overlay is applied.
 
+use crate::schema::values::inline_schema;
 use hafen_model::Kind;
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::{JsonSchema, json_schema};
 use serde::Deserialize;
-use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 /// One of several clusters that share manifests: the bases that it uses, and its differences from them.
@@ -82,28 +82,18 @@ pub(crate) struct RawTarget {
     pub name: String,
 }
 
-macro_rules! by_hand {
+macro_rules! newtypes_with_schema {
     ($($(#[$meta:meta])* $name:ident($inner:ty) = $schema:expr;)*) => { $(
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq, Deserialize)]
         #[serde(transparent)]
         pub(crate) struct $name(pub $inner);
 
-        impl JsonSchema for $name {
-            fn schema_name() -> Cow<'static, str> {
-                stringify!($name).into()
-            }
-            fn inline_schema() -> bool {
-                true
-            }
-            fn json_schema(_: &mut SchemaGenerator) -> Schema {
-                $schema
-            }
-        }
+        inline_schema!($name, $schema);
     )* };
 }
 
-by_hand! {
+newtypes_with_schema! {
     /// A single value, or a list of single values.
     RawValue(serde_json::Value) = json_schema!({ "type": ["string", "integer", "boolean", "array"], "items": { "type": "string" } });
     /// Some of the fields of a kind.
@@ -117,7 +107,7 @@ by_hand! {
 
 /// Whether a text is a valid name for a variable: the same form as names of documents, but without dots.
 pub(super) fn is_variable_name(text: &str) -> bool {
-    let is_first_char = |c: char| c.is_ascii_alphabetic() || c == '_';
-    let is_name_char = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-');
-    text.len() <= 64 && text.starts_with(is_first_char) && text.chars().all(is_name_char)
+    text.len() <= 64
+        && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')
+        && text.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'))
 }

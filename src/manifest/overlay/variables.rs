@@ -11,10 +11,9 @@
 use super::layers::OverlayLayer;
 use super::raw::{VariableType, is_variable_name};
 use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::yaml::scalar::{ResolvedScalar, yaml11_meaning};
-use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::yaml::scalar::ResolvedScalar;
+use crate::yaml::tree::{SourceSpan, YamlNode, YamlScalar, YamlValue};
 use hafen_model::duration;
 use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
@@ -76,13 +75,14 @@ pub(super) fn collect_variables(
         assign_values(overlay, &mut declarations, &mut misspelt_names, report);
     }
     if let Some(top_overlay) = used_overlays.last() {
-        for (name, variable) in
-            declarations.iter().filter(|(name, variable)| variable.value.is_none() && !misspelt_names.contains(*name))
-        {
+        for (name, variable) in &declarations {
+            if variable.value.is_some() || misspelt_names.contains(name) {
+                continue;
+            }
             let location = report.format_location(variable.declared_at.0, variable.declared_at.1);
             let message = format!("`{name}` has no value: it is declared at {location}, without a default");
             let help = format!("write `{name}` below `values` of this Overlay");
-            report.add(Code::UndefinedVariable, top_overlay.file, top_overlay.name_span(), message, Some(help));
+            report.add(Code::UndefinedVariable, top_overlay.file, top_overlay.root.name_span(), message, Some(help));
         }
     }
     OverlayVariables {
@@ -94,20 +94,13 @@ pub(super) fn collect_variables(
     }
 }
 
-fn spec_entries<'a>(overlay: &'a OverlayDocument, field: &str) -> &'a [YamlEntry] {
-    match overlay.root.get_path(&["spec", field]).map(|node| &node.value) {
-        Some(YamlValue::Map(entries)) => entries,
-        Some(YamlValue::List(_) | YamlValue::Scalar(_)) | None => &[],
-    }
-}
-
 fn declare_variables(
     overlay: &OverlayDocument,
     declarations: &mut BTreeMap<String, OverlayVariable>,
     report: &mut FindingReport,
 ) {
     let file = overlay.file;
-    for entry in spec_entries(overlay, "variables") {
+    for entry in overlay.root.entries_at(&["spec", "variables"]) {
         let name = &entry.key.text;
         let Some(raw) = overlay.spec.variables.as_ref().and_then(|variables| variables.get(name)) else { continue };
         if !is_variable_name(name) {
@@ -124,23 +117,14 @@ fn declare_variables(
             continue;
         }
         let choices = raw.choices.as_deref().unwrap_or_default();
-        match (raw.value_type, raw.choices.is_some()) {
-            (VariableType::Enum, _) if choices.is_empty() => {
-                let help = "write the words that it may be: `choices: [a, b]`".to_owned();
-                let message = format!("the Enum `{name}` has no `choices`");
-                report.add(Code::MissingField, file, entry.key_span, message, Some(help));
-            }
-            (VariableType::Enum, _) | (_, false) => {}
-            (value_type, true) => {
-                let message = format!("`choices` are of an Enum, and `{name}` is of type {value_type:?}");
-                report.add(
-                    Code::WrongVariableValue,
-                    file,
-                    entry.key_span,
-                    message,
-                    Some("write `type: Enum`".to_owned()),
-                );
-            }
+        if raw.value_type == VariableType::Enum && choices.is_empty() {
+            let help = "write the words that it may be: `choices: [a, b]`".to_owned();
+            let message = format!("the Enum `{name}` has no `choices`");
+            report.add(Code::MissingField, file, entry.key_span, message, Some(help));
+        } else if raw.value_type != VariableType::Enum && raw.choices.is_some() {
+            let help = "write `type: Enum`".to_owned();
+            let message = format!("`choices` are of an Enum, and `{name}` is of type {:?}", raw.value_type);
+            report.add(Code::WrongVariableValue, file, entry.key_span, message, Some(help));
         }
         let mut value = None;
         if let Some(node) = entry.value.get("default") {
@@ -163,20 +147,17 @@ fn assign_values(
 ) {
     let file = overlay.file;
     let names: Vec<String> = declarations.keys().cloned().collect();
-    for entry in spec_entries(overlay, "values") {
+    for entry in overlay.root.entries_at(&["spec", "values"]) {
         let name = &entry.key.text;
         let Some(variable) = declarations.get_mut(name) else {
-            let help = suggest::closest_match(name, names.iter().map(String::as_str)).map_or_else(
-                || format!("declare it: `variables: {{ {name}: {{ type: String }} }}`"),
-                |nearest| format!("did you mean `{nearest}`?"),
-            );
+            let help = did_you_mean(name, names.iter().map(String::as_str))
+                .unwrap_or_else(|| format!("declare it: `variables: {{ {name}: {{ type: String }} }}`"));
             let message = format!("`{name}` is not a variable of this overlay or its bases");
             report.add(Code::UndefinedVariable, file, entry.key_span, message, Some(help));
             misspelt_names.extend(suggest::closest_match(name, names.iter().map(String::as_str)).map(str::to_owned));
             continue;
         };
-        let choices = variable.choices.clone();
-        check_value(name, variable.value_type, &choices, file, &entry.value, report);
+        check_value(name, variable.value_type, &variable.choices, file, &entry.value, report);
         variable.value = Some(VariableValue { file, node: entry.value.clone(), is_default: false });
     }
 }
@@ -190,88 +171,119 @@ fn check_value(
     node: &YamlNode,
     report: &mut FindingReport,
 ) {
-    let mut report_wrong_value = |node: &YamlNode, error: String, help: Option<String>| {
-        report.add(Code::WrongVariableValue, file, node.head_span(), error, help);
-    };
-    let items = match (&node.value, value_type) {
-        (YamlValue::List(items), VariableType::List) => items.iter().collect(),
+    let error = match (&node.value, value_type) {
+        (YamlValue::List(items), VariableType::List) if items.len() > MAX_LIST_ITEMS => {
+            ValueError::new(format!("`{name}` has {} items; the limit is {MAX_LIST_ITEMS}", items.len()))
+        }
+        (YamlValue::List(items), VariableType::List) => {
+            for item in items {
+                if let Err(error) = check_scalar(name, value_type, choices, item) {
+                    error.report(file, item, report);
+                }
+            }
+            return;
+        }
         (YamlValue::List(_) | YamlValue::Map(_), _) => {
-            let message = format!("`{name}` is of type {value_type:?}: a single word");
-            return report_wrong_value(node, message, None);
+            ValueError::new(format!("`{name}` is of type {value_type:?}: a single word"))
         }
         (YamlValue::Scalar(scalar), VariableType::List) => {
-            return report_wrong_value(node, format!("`{name}` is a List"), Some(format!("write `[{}]`", scalar.text)));
+            ValueError::new(format!("`{name}` is a List")).with_help(format!("write `[{}]`", scalar.text))
         }
-        (YamlValue::Scalar(_), _) => vec![node],
+        (YamlValue::Scalar(_), _) => match check_scalar(name, value_type, choices, node) {
+            Ok(()) => return,
+            Err(error) => error,
+        },
     };
-    if items.len() > MAX_LIST_ITEMS {
-        return report_wrong_value(
-            node,
-            format!("`{name}` has {} items; the limit is {MAX_LIST_ITEMS}", items.len()),
-            None,
-        );
+    error.report(file, node, report);
+}
+
+/// The finding for a value that does not fit its variable.
+struct ValueError {
+    message: String,
+    help: Option<String>,
+}
+
+impl ValueError {
+    fn new(message: String) -> Self {
+        Self { message, help: None }
     }
-    for item in items {
-        let YamlValue::Scalar(scalar) = &item.value else {
-            report_wrong_value(item, format!("`{name}` is a list of words"), None);
-            continue;
-        };
-        if let Err((message, help)) = check_scalar(name, value_type, choices, scalar) {
-            report_wrong_value(item, message, help);
-        }
+
+    fn with_help(self, help: impl Into<String>) -> Self {
+        Self { help: Some(help.into()), ..self }
+    }
+
+    fn report(self, file: usize, node: &YamlNode, report: &mut FindingReport) {
+        report.add(Code::WrongVariableValue, file, node.head_span(), self.message, self.help);
     }
 }
 
-fn check_scalar(
-    name: &str,
-    value_type: VariableType,
-    choices: &[String],
-    scalar: &YamlScalar,
-) -> Result<(), (String, Option<String>)> {
-    let (text, resolved) = (scalar.text.as_str(), scalar.resolve());
+/// Checks a single value, or an item of a List.
+fn check_scalar(name: &str, value_type: VariableType, choices: &[String], node: &YamlNode) -> Result<(), ValueError> {
+    let YamlValue::Scalar(scalar) = &node.value else {
+        return Err(ValueError::new(format!("`{name}` is a list of words")));
+    };
+    let text = scalar.text.as_str();
     if text.len() > MAX_VALUE_BYTES {
-        return Err((format!("the value of `{name}` has {} bytes; the limit is {MAX_VALUE_BYTES}", text.len()), None));
+        let message = format!("the value of `{name}` has {} bytes; the limit is {MAX_VALUE_BYTES}", text.len());
+        return Err(ValueError::new(message));
     }
     if text.contains("${") {
-        let help = "values are taken as they are; put the variables together where they are used".to_owned();
-        return Err((format!("the value of `{name}` refers to a variable"), Some(help)));
+        let help = "values are taken as they are; put the variables together where they are used";
+        return Err(ValueError::new(format!("the value of `{name}` refers to a variable")).with_help(help));
     }
-    let is_ambiguous = scalar.is_plain && yaml11_meaning(text).is_some();
+    let is_string = scalar.resolve() == ResolvedScalar::Str;
+    let is_ambiguous = scalar.yaml11_meaning().is_some();
     match value_type {
-        VariableType::String | VariableType::List if resolved != ResolvedScalar::Str || is_ambiguous => Err((
-            format!("`{name}` is a text, and `{text}` is none without quotes"),
-            Some(format!("write `\"{text}\"`")),
-        )),
-        VariableType::String | VariableType::List => Ok(()),
-        VariableType::Integer => match text.parse::<i64>() {
-            Ok(_) if !is_ambiguous && scalar.is_plain => Ok(()),
-            Ok(_) if !is_ambiguous => {
-                Err((format!("`{name}` is an Integer, not a text"), Some(format!("write `{text}` without quotes"))))
+        VariableType::String | VariableType::List => {
+            if !is_string || is_ambiguous {
+                let message = format!("`{name}` is a text, and `{text}` is none without quotes");
+                return Err(ValueError::new(message).with_help(format!("write `\"{text}\"`")));
             }
-            Ok(_) | Err(_) => Err((format!("`{name}` is an Integer, and `{text}` is no whole number"), None)),
-        },
-        VariableType::Duration => match duration::parse(text) {
-            _ if resolved != ResolvedScalar::Str => Err((
-                format!("`{name}` is a Duration, and `{text}` has no unit"),
-                Some(format!("write `{text}s` or `{text}ms`")),
-            )),
-            Ok(_) => Ok(()),
-            Err(error) => Err((format!("`{name}` is a Duration: {}", error.message()), Some(error.help().to_owned()))),
-        },
-        VariableType::Boolean if matches!(resolved, ResolvedScalar::Bool(_)) => Ok(()),
-        VariableType::Boolean => {
-            Err((format!("`{name}` is a Boolean"), Some("write `true` or `false`, without quotes".to_owned())))
         }
-        VariableType::Enum if choices.iter().any(|choice| choice == text) && resolved == ResolvedScalar::Str => Ok(()),
+        VariableType::Integer => {
+            if is_ambiguous || text.parse::<i64>().is_err() {
+                return Err(ValueError::new(format!("`{name}` is an Integer, and `{text}` is no whole number")));
+            }
+            if !scalar.is_plain {
+                let help = format!("write `{text}` without quotes");
+                return Err(ValueError::new(format!("`{name}` is an Integer, not a text")).with_help(help));
+            }
+        }
+        VariableType::Duration => {
+            if !is_string {
+                let help = format!("write `{text}s` or `{text}ms`");
+                return Err(
+                    ValueError::new(format!("`{name}` is a Duration, and `{text}` has no unit")).with_help(help)
+                );
+            }
+            if let Err(error) = duration::parse(text) {
+                let message = format!("`{name}` is a Duration: {}", error.message());
+                return Err(ValueError::new(message).with_help(error.help()));
+            }
+        }
+        VariableType::Boolean => {
+            if !matches!(scalar.resolve(), ResolvedScalar::Bool(_)) {
+                let help = "write `true` or `false`, without quotes";
+                return Err(ValueError::new(format!("`{name}` is a Boolean")).with_help(help));
+            }
+        }
         VariableType::Enum => {
-            let quoted_choices: Vec<String> = choices.iter().map(|choice| format!("`{choice}`")).collect();
-            let help = suggest::closest_match(text, choices.iter().map(String::as_str)).map_or_else(
-                || format!("one of {}", quoted_choices.join(", ")),
-                |nearest| format!("did you mean `{nearest}`?"),
-            );
-            Err((format!("`{text}` is not among the choices of `{name}`"), Some(help)))
+            if !is_string || !choices.iter().any(|choice| choice == text) {
+                let quoted_choices: Vec<String> = choices.iter().map(|choice| format!("`{choice}`")).collect();
+                let help = did_you_mean(text, choices.iter().map(String::as_str))
+                    .unwrap_or_else(|| format!("one of {}", quoted_choices.join(", ")));
+                return Err(ValueError::new(format!("`{text}` is not among the choices of `{name}`")).with_help(help));
+            }
         }
     }
+    Ok(())
+}
+
+/// A variable that a text refers to, with its value.
+struct ResolvedReference<'a> {
+    name: &'a str,
+    value_type: VariableType,
+    value: VariableValue,
 }
 
 impl OverlayVariables {
@@ -306,7 +318,8 @@ impl OverlayVariables {
 
     fn substitute_scalar(&mut self, file: usize, node: &mut YamlNode, report: &mut FindingReport) -> bool {
         let YamlValue::Scalar(scalar) = &node.value else { return true };
-        let (text, span) = (scalar.text.clone(), node.span);
+        let text = scalar.text.clone();
+        let span = node.span;
         let pieces = match split_references(&text) {
             Ok(pieces) => pieces,
             Err(error) => {
@@ -315,95 +328,102 @@ impl OverlayVariables {
                 return false;
             }
         };
-        let mut referenced: Vec<(&str, VariableType, VariableValue)> = Vec::new();
-        let mut all_replaced = true;
-        for piece in &pieces {
-            let TextPiece::Variable(name) = piece else { continue };
-            self.used_names.insert((*name).to_owned());
-            match self.declarations.get(*name) {
-                Some(OverlayVariable { value_type, value: Some(value), .. }) => {
-                    referenced.push((name, *value_type, value.clone()))
-                }
-                // The missing value is already reported in the overlay.
-                Some(_) => all_replaced = false,
-                None => {
-                    all_replaced = false;
-                    let declared_names = self.declarations.keys().map(String::as_str);
-                    let help = suggest::closest_match(name, declared_names).map_or_else(
-                        || format!("declare it in an Overlay: `variables: {{ {name}: {{ type: String }} }}`; `$${{` is the text `${{`"),
-                        |nearest| format!("did you mean `${{{nearest}}}`?"),
-                    );
-                    report.add(
-                        Code::UndefinedVariable,
-                        file,
-                        span,
-                        format!("`${{{name}}}` is not declared"),
-                        Some(help),
-                    );
-                }
-            }
-        }
-        if !all_replaced || !self.reserve_bytes(file, span, &referenced, report) {
+        let Some(references) = self.resolve_references(&pieces, file, span, report) else { return false };
+        if !self.reserve_bytes(file, span, &references, report) {
             return false;
         }
-        if let ([TextPiece::Variable(_)], [(name, value_type, value_source)]) =
-            (pieces.as_slice(), referenced.as_slice())
-        {
-            let kind = ProvenanceKind::Variable { name: (*name).to_owned(), is_default: value_source.is_default };
-            self.provenances.push(Provenance { used_at: (file, span), kind });
-            let mut value = value_source.node.clone();
-            set_provenance(&mut value, self.provenances.len() as u32);
-            if let (YamlValue::Scalar(scalar), VariableType::String | VariableType::Duration | VariableType::Enum) =
-                (&mut value.value, value_type)
-            {
-                scalar.is_plain = false;
-            }
-            *node = value;
+        if let ([_], [reference]) = (pieces.as_slice(), references.as_slice()) {
+            *node = self.whole_value(reference, file, span);
             return true;
         }
-        if let Some((name, _, _)) = referenced.iter().find(|(_, value_type, _)| *value_type == VariableType::List) {
-            let message = format!("`{name}` is a List, which cannot be put into a text");
-            let help = format!("write `${{{name}}}` alone, in the place of a whole list");
+        if let Some(list) = references.iter().find(|reference| reference.value_type == VariableType::List) {
+            let message = format!("`{}` is a List, which cannot be put into a text", list.name);
+            let help = format!("write `${{{}}}` alone, in the place of a whole list", list.name);
             report.add(Code::BadVariableReference, file, span, message, Some(help));
             return false;
         }
-        let mut values = referenced.iter().map(|(_, _, variable_value)| match &variable_value.node.value {
-            YamlValue::Scalar(scalar) => scalar.text.as_str(),
-            YamlValue::List(_) | YamlValue::Map(_) => "",
-        });
-        let piece_text = |piece: &TextPiece| match piece {
-            TextPiece::Text(text) => (*text).to_owned(),
-            TextPiece::Variable(_) => values.next().unwrap_or_default().to_owned(),
-        };
-        let rendered: String = pieces.iter().map(piece_text).collect();
-        if !referenced.is_empty() {
-            let definitions = referenced.iter().map(|(name, _, variable_value)| {
-                ((*name).to_owned(), (variable_value.file, variable_value.node.head_span()))
-            });
-            let kind = ProvenanceKind::Text { original_text: text.clone(), variables: definitions.collect() };
+        if !references.is_empty() {
+            let mut variables = Vec::new();
+            for ResolvedReference { name, value, .. } in &references {
+                variables.push(((*name).to_owned(), (value.file, value.node.head_span())));
+            }
+            let kind = ProvenanceKind::Text { original_text: text.clone(), variables };
             self.provenances.push(Provenance { used_at: (file, span), kind });
             node.span.provenance_id = self.provenances.len() as u32;
         }
-        node.value = YamlValue::Scalar(YamlScalar { text: rendered, is_plain: false });
+        node.value = YamlValue::Scalar(YamlScalar { text: interpolate(&pieces, &references), is_plain: false });
         true
     }
 
+    /// Looks up the variables of a text, in order. Returns `None` if one of them is unknown or has no value.
+    fn resolve_references<'a>(
+        &mut self,
+        pieces: &[TextPiece<'a>],
+        file: usize,
+        span: SourceSpan,
+        report: &mut FindingReport,
+    ) -> Option<Vec<ResolvedReference<'a>>> {
+        let mut references = Vec::new();
+        let mut all_resolved = true;
+        for piece in pieces {
+            let TextPiece::Variable(name) = *piece else { continue };
+            self.used_names.insert(name.to_owned());
+            match self.declarations.get(name) {
+                Some(OverlayVariable { value_type, value: Some(value), .. }) => {
+                    references.push(ResolvedReference { name, value_type: *value_type, value: value.clone() });
+                }
+                // The missing value is already reported in the overlay.
+                Some(_) => all_resolved = false,
+                None => {
+                    all_resolved = false;
+                    self.report_undeclared(name, file, span, report);
+                }
+            }
+        }
+        all_resolved.then_some(references)
+    }
+
+    fn report_undeclared(&self, name: &str, file: usize, span: SourceSpan, report: &mut FindingReport) {
+        let help = match suggest::closest_match(name, self.declarations.keys().map(String::as_str)) {
+            Some(nearest) => format!("did you mean `${{{nearest}}}`?"),
+            None => format!(
+                "declare it in an Overlay: `variables: {{ {name}: {{ type: String }} }}`; `$${{` is the text `${{`"
+            ),
+        };
+        report.add(Code::UndefinedVariable, file, span, format!("`${{{name}}}` is not declared"), Some(help));
+    }
+
+    /// The node for a field whose whole value is this reference. It has the type of the variable.
+    fn whole_value(&mut self, reference: &ResolvedReference, file: usize, span: SourceSpan) -> YamlNode {
+        let kind = ProvenanceKind::Variable { name: reference.name.to_owned(), is_default: reference.value.is_default };
+        self.provenances.push(Provenance { used_at: (file, span), kind });
+        let mut node = reference.value.node.clone();
+        set_provenance(&mut node, self.provenances.len() as u32);
+        if let YamlValue::Scalar(scalar) = &mut node.value
+            && matches!(reference.value_type, VariableType::String | VariableType::Duration | VariableType::Enum)
+        {
+            scalar.is_plain = false;
+        }
+        node
+    }
+
+    /// Counts the values towards the limits, and returns whether they fit.
     fn reserve_bytes(
         &mut self,
         file: usize,
         span: SourceSpan,
-        referenced: &[(&str, VariableType, VariableValue)],
+        references: &[ResolvedReference],
         report: &mut FindingReport,
     ) -> bool {
         // The memory that a single value needs in addition to its text.
         const VALUE_OVERHEAD_BYTES: usize = 64;
-        let estimated_bytes = |node: &YamlNode| match &node.value {
-            YamlValue::Scalar(scalar) => VALUE_OVERHEAD_BYTES + scalar.text.len(),
-            YamlValue::List(items) => items.len() * (VALUE_OVERHEAD_BYTES + MAX_VALUE_BYTES / 64),
-            YamlValue::Map(_) => VALUE_OVERHEAD_BYTES,
-        };
-        self.added_bytes +=
-            referenced.iter().map(|(_, _, variable_value)| estimated_bytes(&variable_value.node)).sum::<usize>();
+        for reference in references {
+            self.added_bytes += match &reference.value.node.value {
+                YamlValue::Scalar(scalar) => VALUE_OVERHEAD_BYTES + scalar.text.len(),
+                YamlValue::List(items) => items.len() * (VALUE_OVERHEAD_BYTES + MAX_VALUE_BYTES / 64),
+                YamlValue::Map(_) => VALUE_OVERHEAD_BYTES,
+            };
+        }
         let is_within_limit = self.added_bytes <= MAX_ADDED_BYTES && self.provenances.len() < MAX_CHANGES;
         if !is_within_limit && !self.is_over_limit {
             self.is_over_limit = true;
@@ -433,20 +453,45 @@ impl OverlayVariables {
 
 /// Records for a value, and for everything inside it, how it came to its place.
 pub(super) fn set_provenance(node: &mut YamlNode, provenance_id: u32) {
-    let set_if_unset = |span: &mut SourceSpan| {
-        if span.provenance_id == 0 {
-            span.provenance_id = provenance_id;
-        }
-    };
-    set_if_unset(&mut node.span);
+    set_span_provenance(&mut node.span, provenance_id);
     match &mut node.value {
         YamlValue::Scalar(_) => {}
-        YamlValue::List(items) => items.iter_mut().for_each(|item| set_provenance(item, provenance_id)),
-        YamlValue::Map(entries) => entries.iter_mut().for_each(|entry| {
-            set_if_unset(&mut entry.key_span);
-            set_provenance(&mut entry.value, provenance_id);
-        }),
+        YamlValue::List(items) => {
+            for item in items {
+                set_provenance(item, provenance_id);
+            }
+        }
+        YamlValue::Map(entries) => {
+            for entry in entries {
+                set_span_provenance(&mut entry.key_span, provenance_id);
+                set_provenance(&mut entry.value, provenance_id);
+            }
+        }
     }
+}
+
+/// Keeps an earlier provenance, so that a variable inside a patch is still reported as a variable.
+fn set_span_provenance(span: &mut SourceSpan, provenance_id: u32) {
+    if span.provenance_id == 0 {
+        span.provenance_id = provenance_id;
+    }
+}
+
+/// Joins the pieces of a text. `references` has one entry for each variable among them.
+fn interpolate(pieces: &[TextPiece], references: &[ResolvedReference]) -> String {
+    let mut values = references.iter().map(|reference| &reference.value.node.value);
+    let mut result = String::new();
+    for piece in pieces {
+        match piece {
+            TextPiece::Text(text) => result += text,
+            TextPiece::Variable(_) => {
+                if let Some(YamlValue::Scalar(scalar)) = values.next() {
+                    result += &scalar.text;
+                }
+            }
+        }
+    }
+    result
 }
 
 /// A `${` that does not begin a valid reference to a variable.

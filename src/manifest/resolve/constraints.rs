@@ -3,8 +3,8 @@
 //! Input → output: a document with two ends or with sets → [`Order`]s or [`Colocation`]s. A document with neither form
 //! gives none; `check::constraints` reports it.
 //!
-//! Deliberately absent: how sets are split (`model::sets`), and checks. The only exception is [`check_pair_limits`]:
-//! sets that are too large must be reported before they are split.
+//! Deliberately absent: how sets are split (`model::spec::constraint_sets`), and checks. The only exception is
+//! [`check_pair_limits`]: sets that are too large must be reported before they are split.
 
 use crate::document::DocumentTree;
 use crate::findings::Code;
@@ -47,16 +47,21 @@ pub fn order_pairs(raw: &RawOrder) -> Vec<Order> {
     }
     let (strength, symmetric) = order_strength(raw);
     let (Some(first), Some(then)) = (&raw.first, &raw.then) else { return Vec::new() };
-    let to_end = |name: &RawName, action: Option<OrderAction>| OrderEnd {
-        resource: resource_id(name),
-        action: action.unwrap_or(OrderAction::Start),
-    };
     let names = first.resource.iter().chain(first.any_of.iter().flatten());
-    let mut first_ends = names.map(|name| to_end(name, first.action));
+    let mut first_ends = names.map(|name| order_end(name, first.action));
     let Some(first_end) = first_ends.next() else { return Vec::new() };
-    let (alternatives, then, any_copy) =
-        (first_ends.collect(), to_end(&then.resource, then.action), first.any_copy.unwrap_or(false));
-    vec![Order { first: first_end, then, strength, symmetric, alternatives, any_copy }]
+    vec![Order {
+        first: first_end,
+        then: order_end(&then.resource, then.action),
+        strength,
+        symmetric,
+        alternatives: first_ends.collect(),
+        any_copy: first.any_copy.unwrap_or(false),
+    }]
+}
+
+fn order_end(name: &RawName, action: Option<OrderAction>) -> OrderEnd {
+    OrderEnd { resource: resource_id(name), action: action.unwrap_or(OrderAction::Start) }
 }
 
 fn order_strength(raw: &RawOrder) -> (OrderStrength, bool) {
@@ -80,7 +85,7 @@ fn order_set(raw: &RawOrderSet) -> OrderSet {
     }
 }
 
-/// `own` gives the influence of the dependent resource. It is used if the document sets none.
+/// `influence_of` gives the influence of the dependent resource. It is used if the document sets none.
 pub fn colocation_pairs(raw: &RawColocation, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
     if let Some(sets) = colocation_sets(raw) {
         return sets.pairs(influence_of);

@@ -22,11 +22,14 @@ pub struct CollectedFileSets<'a> {
 
 /// A mode as `chmod` takes it.
 pub fn parse_mode(text: &str) -> Option<u32> {
-    u32::from_str_radix(text, 8).ok().filter(|_| matches!(text.len(), 3 | 4) && !text.starts_with('+'))
+    if !matches!(text.len(), 3 | 4) || text.starts_with('+') {
+        return None;
+    }
+    u32::from_str_radix(text, 8).ok()
 }
 
-/// `secrets`: those of the Files documents. The parameters and secrets of a unit move from the spec into its set, so
-/// that a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
+/// Collects all sets. `secrets` are those of the Files documents. The parameters and secrets of a unit move from the
+/// spec into its set, so that a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
 pub fn collect_file_sets<'a>(
     tree: &'a DocumentTree,
     sources: &[&SourceFile],
@@ -50,9 +53,11 @@ pub fn collect_file_sets<'a>(
             ..collected.empty_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
-        let (params, secrets) = (resource.params.clone(), resource.secrets.clone());
+        let params = resource.params.clone();
+        let secrets = resource.secrets.clone();
         if file_set.unit.is_some() {
-            (resource.params, resource.secrets) = Default::default();
+            resource.params.clear();
+            resource.secrets.clear();
         } else if resource.agent.is_guest() {
             resource.secrets.clear();
         }
@@ -84,7 +89,8 @@ pub fn collect_file_sets<'a>(
                 )
             }
         };
-        let (params, secrets) = (string_map(&raw.params), secrets.remove(&doc.name).unwrap_or_default());
+        let params = string_map(&raw.params);
+        let secrets = secrets.remove(&doc.name).unwrap_or_default();
         let files = collected.file_sources(sources, doc, raw.files.iter());
         collected.add_part(
             id,
@@ -113,7 +119,7 @@ impl<'a> CollectedFileSets<'a> {
         }
     }
 
-    /// `set` counts only for the first part.
+    /// Adds a part to a set. `file_set` is used only if the set does not exist yet.
     fn add_part(&mut self, id: FileSetId, file_set: FileSet, doc: &'a Doc, part: FileSetPart) {
         self.docs.entry(id.clone()).or_default().push(doc);
         self.file_sets.sets.entry(id).or_insert(file_set).parts.push(part);
@@ -125,9 +131,10 @@ impl<'a> CollectedFileSets<'a> {
         doc: &Doc,
         files: impl Iterator<Item = (&'r String, &'r RawFile)>,
     ) -> BTreeMap<String, FileSource> {
-        let to_source = |(path, raw): (&String, &RawFile)| {
-            let (template, text) =
-                templates::template_source(sources, doc.file, doc.root.get_path(&["spec", "files", path])?)?;
+        let mut file_sources = BTreeMap::new();
+        for (path, raw) in files {
+            let Some(entry) = doc.root.get_path(&["spec", "files", path]) else { continue };
+            let Some((template, text)) = templates::template_source(sources, doc.file, entry) else { continue };
             self.file_sets.templates.extend(text.map(|text| (template.clone(), text.to_owned())));
             let source = FileSource {
                 template,
@@ -136,11 +143,11 @@ impl<'a> CollectedFileSets<'a> {
                 group: raw.group.clone().map(|group| group.0),
                 mode: raw.mode.as_ref().and_then(|text| parse_mode(&text.0)),
                 adopt: raw.adopt.unwrap_or(false),
-                // `check::templates` finds out.
+                // `check::file_sets` fills this in.
                 below_mount: false,
             };
-            Some((path.clone(), source))
-        };
-        files.filter_map(to_source).collect()
+            file_sources.insert(path.clone(), source);
+        }
+        file_sources
     }
 }

@@ -14,19 +14,20 @@ pub mod topology;
 use super::SourceFile;
 use super::document::{Doc, DocumentTree, RawSpec};
 use super::schema::raw::{
-    Inherited, Profile, RawBundle, RawChangeWindow, RawCluster, RawDuration, RawFencingDevice, RawName, RawNode,
-    RawOperation, RawOperations, RawQuantity, RawResource, RawSelector, RawSignatureRule, RawString,
+    Inherited, Profile, RawBundle, RawChangeWindow, RawClone, RawCluster, RawDuration, RawFencingDevice, RawLocation,
+    RawMount, RawName, RawNode, RawOperation, RawOperations, RawPromotable, RawQuantity, RawResource, RawSelector,
+    RawString, RawTicket,
 };
 use super::schema::source::{RawReport, RawSecretFile};
-use super::yaml::tree::{SourceSpan as YamlSpan, YamlNode};
+use super::yaml::tree::{SourceSpan, YamlNode};
 use constraints::resource_id;
 use hafen_model::spec::constraint_sets;
 use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, FailureDetection, FailurePolicy, FencingDevice,
     FencingPolicy, ForgeReportTarget, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths, NodeDefinition,
-    NodeId, NodeRole, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable,
-    QuorumLoss, Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
+    NodeId, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable, QuorumLoss,
+    Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +39,7 @@ pub fn signature_rule_node(doc: &Doc, index: usize) -> Option<&YamlNode> {
 }
 
 /// The place of a signature rule in its document.
-pub fn signature_rule_span(doc: &Doc, index: usize) -> YamlSpan {
+pub fn signature_rule_span(doc: &Doc, index: usize) -> SourceSpan {
     signature_rule_node(doc, index).map_or_else(|| doc.name_span(), YamlNode::head_span)
 }
 
@@ -52,44 +53,48 @@ pub fn resolve(
     let (cluster_doc, raw_cluster) = tree.clusters().next()?;
     let mut cluster = resolve_cluster(&cluster_doc.name, raw_cluster);
     cluster.signatures = resolve_signature_rules(cluster_doc, raw_cluster, files);
-    let id_of = |doc: &Doc| ResourceId::new(doc.name.as_str());
-    let ranks = tree.resource_ranks();
-    let rank_of = |doc: &Doc| ranks.get(doc.name.as_str()).copied().unwrap_or(0);
-    let resources = tree.resources().filter_map(|(doc, raw)| {
-        let settings = SettingsChain::for_resource(tree, topology, &doc.name, raw);
-        resolve_resource(raw, &settings, &cluster, rank_of(doc)).map(|resource| (id_of(doc), resource))
-    });
-    let groups = tree.groups().map(|(doc, raw)| {
-        (id_of(doc), Group { members: raw.members.iter().map(resource_id).collect(), rank: rank_of(doc) })
-    });
     let mut spec = Spec {
-        resources: resources.collect(),
-        groups: groups.collect(),
         nodes: tree.nodes().map(|(doc, raw)| (NodeId::new(doc.name.as_str()), resolve_node(doc, raw))).collect(),
         devices: tree.devices().map(|(doc, raw)| (DeviceId::new(doc.name.as_str()), resolve_device(raw))).collect(),
-        clones: tree.clones().map(|(doc, raw)| (id_of(doc), resolve_clone(raw, rank_of(doc)))).collect(),
-        bundles: BTreeMap::new(),
         orders: resolve_orders(tree),
-        colocations: BTreeMap::new(),
-        locations: resolve_locations(tree),
-        tickets: resolve_tickets(tree),
-        // A cluster does not read scenarios.
-        origins: tree
-            .docs
-            .iter()
-            .filter(|doc| doc.kind != Kind::Scenario)
-            .map(|doc| document_origin(doc, files))
-            .collect(),
-        cluster,
+        locations: tree.locations().map(|(doc, raw)| (doc.name.clone(), resolve_location(raw))).collect(),
+        tickets: tree.tickets().map(|(doc, raw)| (doc.name.clone(), resolve_ticket(raw))).collect(),
+        origins: document_origins(tree, files),
         agents: agent_traits(tree, catalogue),
-        depths: resolve_depths(tree, topology),
-        // `file_sets` fills them in, because they need the secrets.
-        files: Default::default(),
-        guests: Default::default(),
+        // Files and guests are filled in later, because they need the secrets.
+        ..Spec::new(cluster)
     };
+    add_services(&mut spec, tree, topology);
+    spec.colocations = resolve_colocations(tree, &spec);
+    Some(spec)
+}
+
+/// Adds the resources, groups, clones and bundles.
+fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopology) {
+    // Each of these documents has a rank.
+    let ranks = tree.resource_ranks();
+    for (doc, raw) in tree.resources() {
+        let id = ResourceId::new(doc.name.as_str());
+        let settings = SettingsChain::for_resource(tree, topology, &doc.name, raw);
+        let depths = settings.depths();
+        if depths != MonitorDepths::default() {
+            spec.depths.insert(id.clone(), depths);
+        }
+        if let Some(resource) = resolve_resource(raw, &settings, &spec.cluster, ranks[id.as_str()]) {
+            spec.resources.insert(id, resource);
+        }
+    }
+    for (doc, raw) in tree.groups() {
+        let group = Group { members: raw.members.iter().map(resource_id).collect(), rank: ranks[doc.name.as_str()] };
+        spec.groups.insert(ResourceId::new(doc.name.as_str()), group);
+    }
+    for (doc, raw) in tree.clones() {
+        spec.clones.insert(ResourceId::new(doc.name.as_str()), resolve_clone(raw, ranks[doc.name.as_str()]));
+    }
     for (doc, raw) in tree.bundles() {
+        let id = ResourceId::new(doc.name.as_str());
         let settings = SettingsChain::for_bundle(tree, raw);
-        let (id, bundle) = (id_of(doc), resolve_bundle(raw, rank_of(doc)));
+        let bundle = resolve_bundle(raw, ranks[id.as_str()]);
         let placeholder_agent = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
         let expanded = bundle.expand(&id, &inherited_resource(placeholder_agent, &settings, &spec.cluster));
         spec.resources.extend(expanded.parts);
@@ -97,15 +102,6 @@ pub fn resolve(
         spec.clones.insert(id.clone(), expanded.clone);
         spec.bundles.insert(id, bundle);
     }
-    spec.colocations = resolve_colocations(tree, &spec);
-    Some(spec)
-}
-
-fn resolve_depths(tree: &DocumentTree, topology: &ResourceTopology) -> BTreeMap<ResourceId, MonitorDepths> {
-    let depths_of = |(doc, raw): (&Doc, &RawResource)| {
-        (ResourceId::new(doc.name.as_str()), SettingsChain::for_resource(tree, topology, &doc.name, raw).depths())
-    };
-    tree.resources().map(depths_of).filter(|(_, depths)| *depths != MonitorDepths::default()).collect()
 }
 
 /// The known properties of the agents that resources use.
@@ -122,24 +118,13 @@ pub struct SettingsChain<'a>([Inherited<'a>; 4]);
 
 impl<'a> SettingsChain<'a> {
     pub fn for_resource(tree: &'a DocumentTree, topology: &ResourceTopology, name: &str, raw: &'a RawResource) -> Self {
-        let spec_of = |kind, name: &str| tree.find(kind, name).and_then(|doc| doc.spec.as_ref());
-        let group = match topology.group_of(name).and_then(|group| spec_of(Kind::Group, group)) {
-            Some(RawSpec::Group(group)) => group.inherited(),
-            _ => Inherited::default(),
-        };
-        let clone = match topology.enclosing_clone(name).and_then(|(clone, _)| spec_of(Kind::Clone, clone)) {
-            Some(RawSpec::Clone(clone)) => clone.inherited(),
-            _ => Inherited::default(),
-        };
-        let cluster = tree.clusters().next().and_then(|(_, cluster)| cluster.defaults.as_ref());
-        let defaults = cluster.map(|defaults| defaults.inherited()).unwrap_or_default();
-        Self([raw.inherited(), group, clone, defaults])
+        let group = inheritable_settings(tree, topology.group_of(name));
+        let clone = inheritable_settings(tree, topology.enclosing_clone(name).map(|(clone, _)| clone));
+        Self([raw.inherited(), group, clone, cluster_defaults(tree)])
     }
 
     pub fn for_bundle(tree: &'a DocumentTree, raw: &'a RawBundle) -> Self {
-        let cluster = tree.clusters().next().and_then(|(_, cluster)| cluster.defaults.as_ref());
-        let defaults = cluster.map(|defaults| defaults.inherited()).unwrap_or_default();
-        Self([raw.inherited(), Inherited::default(), Inherited::default(), defaults])
+        Self([raw.inherited(), Inherited::default(), Inherited::default(), cluster_defaults(tree)])
     }
 
     pub fn first_set<T>(&self, field: impl Fn(&Inherited<'a>) -> Option<T>) -> Option<T> {
@@ -184,23 +169,38 @@ impl<'a> SettingsChain<'a> {
         merged
     }
 
-    /// How deeply the monitors look, and the deep one.
+    /// The depths of the monitors, and the settings of the deep monitor.
     pub fn depths(&self) -> MonitorDepths {
-        let depth_of = |name| self.operation(name).and_then(|operation| operation.depth);
         let deep = self.merge_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
             interval: duration_or(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
             timeout: duration_or(raw.timeout, OperationSettings::DEFAULT_TIMEOUT),
             depth: raw.depth.unwrap_or(DeepMonitor::DEFAULT_DEPTH),
         });
         MonitorDepths {
-            monitor: depth_of(OpName::Monitor),
-            monitor_promoted: depth_of(OpName::MonitorPromoted),
+            monitor: self.operation(OpName::Monitor).and_then(|operation| operation.depth),
+            monitor_promoted: self.operation(OpName::MonitorPromoted).and_then(|operation| operation.depth),
             deep: deep.filter(|deep| !deep.interval.is_zero()),
         }
     }
 }
 
-fn duration_or(time: Option<RawDuration>, default: Duration) -> Duration {
+/// What the group or clone with this name sets for its resources.
+fn inheritable_settings<'a>(tree: &'a DocumentTree, name: Option<&str>) -> Inherited<'a> {
+    match name.and_then(|name| tree.find(Kind::Resource, name)?.spec.as_ref()) {
+        Some(RawSpec::Group(group)) => group.inherited(),
+        Some(RawSpec::Clone(clone)) => clone.inherited(),
+        _ => Inherited::default(),
+    }
+}
+
+fn cluster_defaults(tree: &DocumentTree) -> Inherited<'_> {
+    match tree.cluster().and_then(|cluster| cluster.defaults.as_ref()) {
+        Some(defaults) => defaults.inherited(),
+        None => Inherited::default(),
+    }
+}
+
+pub fn duration_or(time: Option<RawDuration>, default: Duration) -> Duration {
     time.map_or(default, |time| time.0)
 }
 fn string_map(map: &Option<BTreeMap<String, RawString>>) -> BTreeMap<String, String> {
@@ -210,10 +210,13 @@ fn number_map(map: &Option<BTreeMap<String, RawQuantity>>) -> BTreeMap<String, i
     map.iter().flatten().map(|(key, value)| (key.clone(), value.0)).collect()
 }
 
-fn document_origin(doc: &Doc, files: &[&SourceFile]) -> (ObjectRef, Origin) {
-    let span = doc.name_span();
-    let file = files.get(span.file_or(doc.file)).map_or(String::new(), |file| file.path.clone());
-    (ObjectRef { kind: doc.kind, name: doc.name.clone() }, Origin { file, line: span.line, column: span.column })
+/// The place of each document. Scenarios are left out, because a cluster does not read them.
+fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<ObjectRef, Origin> {
+    let mut origins = BTreeMap::new();
+    for doc in tree.docs.iter().filter(|doc| doc.kind != Kind::Scenario) {
+        origins.insert(ObjectRef { kind: doc.kind, name: doc.name.clone() }, doc.name_span().origin(files, doc.file));
+    }
+    origins
 }
 
 fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
@@ -279,9 +282,10 @@ fn resolve_change_window(raw: &RawChangeWindow) -> ChangeWindow {
 
 fn resolve_signature_rules(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -> Vec<SignatureRule> {
     let file = files.get(doc.file).map_or(String::new(), |file| file.path.clone());
-    let to_rule = |(index, raw): (usize, &RawSignatureRule)| {
+    let mut rules = Vec::new();
+    for (index, raw) in raw.signatures.iter().flatten().enumerate() {
         let span = signature_rule_span(doc, index);
-        SignatureRule {
+        rules.push(SignatureRule {
             paths: raw.paths.clone(),
             require: raw.require.unwrap_or_default(),
             signers: Signers {
@@ -290,9 +294,9 @@ fn resolve_signature_rules(doc: &Doc, raw: &RawCluster, files: &[&SourceFile]) -
                 files: raw.signers.files.clone().unwrap_or_default(),
             },
             origin: Origin { file: file.clone(), line: span.line, column: span.column },
-        }
-    };
-    raw.signatures.iter().flatten().enumerate().map(to_rule).collect()
+        });
+    }
+    rules
 }
 
 fn secret_file(raw: &RawSecretFile) -> SecretFile {
@@ -327,18 +331,22 @@ pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
 }
 
 fn resolve_node(doc: &Doc, raw: &RawNode) -> NodeDefinition {
-    let device_ids = |device_ids: &Vec<RawName>| device_ids.iter().map(|name| DeviceId::new(name.0.as_str())).collect();
     NodeDefinition {
-        role: raw.role.unwrap_or(NodeRole::Voter),
+        role: raw.role(),
         connection: raw.connection.as_ref().map(resource_id),
         addresses: raw.addresses.iter().flatten().map(|address| address.0).collect(),
         labels: doc.labels.clone(),
         capacity: number_map(&raw.capacity),
-        fencing: raw.fencing.iter().flatten().map(device_ids).collect(),
+        fencing: raw.fencing.iter().flatten().map(|level| device_ids(level)).collect(),
     }
 }
 
-fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
+fn device_ids(names: &[RawName]) -> Vec<DeviceId> {
+    names.iter().map(|name| DeviceId::new(name.0.as_str())).collect()
+}
+
+/// The device with its defaults filled in, but without its secrets.
+pub fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
     let defaults = FencingDevice::new(raw.agent.as_str());
     FencingDevice {
         params: string_map(&raw.params),
@@ -347,7 +355,7 @@ fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
         delay: duration_or(raw.delay, defaults.delay),
         retries: raw.retries.unwrap_or(defaults.retries),
         check: duration_or(raw.check, defaults.check),
-        // `check::sealed` fills in the secrets.
+        // `check::secret_refs` fills in the secrets.
         ..defaults
     }
 }
@@ -355,12 +363,7 @@ fn resolve_device(raw: &RawFencingDevice) -> FencingDevice {
 /// The bundle's settings, with defaults filled in. It is not yet expanded into resources.
 pub fn resolve_bundle(raw: &RawBundle, rank: u32) -> Bundle {
     let container = &raw.container;
-    let to_mount = |raw: &super::schema::raw::RawMount| BundleMount {
-        from: raw.from.clone(),
-        to: raw.to.clone(),
-        per_replica: raw.per_replica.unwrap_or(false),
-        options: raw.options.clone().unwrap_or_default(),
-    };
+
     let network = raw.network.as_ref().map(|raw| BundleNetwork {
         address: raw.address.as_ref().map(|address| address.0),
         prefix: raw.prefix.and_then(|prefix| prefix.try_into().ok()),
@@ -372,17 +375,26 @@ pub fn resolve_bundle(raw: &RawBundle, rank: u32) -> Bundle {
     Bundle {
         runtime: container.runtime,
         image: container.image.clone(),
-        replicas: container.replicas.or(container.promoted).unwrap_or(1),
+        replicas: container.replicas(),
         per_host: container.per_host.unwrap_or(1),
         promoted: container.promoted,
         run_options: container.run_options.clone().unwrap_or_default(),
         command: container.command.clone(),
         network: network.unwrap_or_default(),
-        storage: raw.storage.iter().flatten().map(to_mount).collect(),
+        storage: raw.storage.iter().flatten().map(resolve_mount).collect(),
         resource: raw.resource.as_ref().map(resource_id),
         interleave: raw.interleave.unwrap_or(false),
         scores: raw.scores_of.unwrap_or_default(),
         rank,
+    }
+}
+
+fn resolve_mount(raw: &RawMount) -> BundleMount {
+    BundleMount {
+        from: raw.from.clone(),
+        to: raw.to.clone(),
+        per_replica: raw.per_replica.unwrap_or(false),
+        options: raw.options.clone().unwrap_or_default(),
     }
 }
 
@@ -467,16 +479,16 @@ fn resource_operations(
     operations
 }
 
-fn resolve_clone(raw: &super::schema::raw::RawClone, rank: u32) -> CloneSpec {
-    let to_promotable = |raw: super::schema::raw::RawPromotable| Promotable {
-        max: raw.max.unwrap_or(1),
-        per_node: raw.per_node.unwrap_or(1),
-    };
+fn resolve_promotable(raw: RawPromotable) -> Promotable {
+    Promotable { max: raw.max.unwrap_or(1), per_node: raw.per_node.unwrap_or(1) }
+}
+
+fn resolve_clone(raw: &RawClone, rank: u32) -> CloneSpec {
     let defaults = CloneSpec::new(resource_id(&raw.resource));
     CloneSpec {
         max: raw.max,
         per_node: raw.per_node.unwrap_or(defaults.per_node),
-        promotable: raw.promotable.map(to_promotable),
+        promotable: raw.promotable.map(resolve_promotable),
         notify: raw.notify.unwrap_or(defaults.notify),
         interleave: raw.interleave.unwrap_or(defaults.interleave),
         ordered: raw.ordered.unwrap_or(defaults.ordered),
@@ -507,36 +519,32 @@ fn resolve_colocations(tree: &DocumentTree, spec: &Spec) -> BTreeMap<String, Col
     colocations
 }
 
-fn resolve_locations(tree: &DocumentTree) -> BTreeMap<String, Location> {
-    let to_location = |raw: &super::schema::raw::RawLocation| {
-        let (strength, weight) = constraints::strength_and_weight(raw.strength, raw.weight);
-        Location {
-            resource: resource_id(&raw.resource),
-            nodes: match &raw.nodes {
-                RawSelector::Names(names) => {
-                    NodeSelector::Names(names.iter().map(|name| NodeId::new(name.0.as_str())).collect())
-                }
-                RawSelector::Nodes(nodes) => match nodes.rule.as_ref().and_then(rules::resolve_rule) {
-                    Some(rule) => NodeSelector::Rule(rule),
-                    None => NodeSelector::Labels(string_map(&nodes.match_labels)),
-                },
+fn resolve_location(raw: &RawLocation) -> Location {
+    let (strength, weight) = constraints::strength_and_weight(raw.strength, raw.weight);
+    Location {
+        resource: resource_id(&raw.resource),
+        nodes: match &raw.nodes {
+            RawSelector::Names(names) => {
+                NodeSelector::Names(names.iter().map(|name| NodeId::new(name.0.as_str())).collect())
+            }
+            RawSelector::Nodes(nodes) => match nodes.rule.as_ref().and_then(rules::resolve_rule) {
+                Some(rule) => NodeSelector::Rule(rule),
+                None => NodeSelector::Labels(string_map(&nodes.match_labels)),
             },
-            strength,
-            weight,
-            role: raw.role,
-            weight_from: raw.weight_from.clone(),
-            discovery: raw.discovery.unwrap_or_default(),
-        }
-    };
-    tree.locations().map(|(doc, raw)| (doc.name.clone(), to_location(raw))).collect()
+        },
+        strength,
+        weight,
+        role: raw.role,
+        weight_from: raw.weight_from.clone(),
+        discovery: raw.discovery.unwrap_or_default(),
+    }
 }
 
-fn resolve_tickets(tree: &DocumentTree) -> BTreeMap<String, Ticket> {
-    let to_ticket = |raw: &super::schema::raw::RawTicket| Ticket {
+fn resolve_ticket(raw: &RawTicket) -> Ticket {
+    Ticket {
         ticket: raw.ticket.clone(),
         resources: raw.resources.iter().map(resource_id).collect(),
         role: raw.role,
         on_loss: raw.on_loss.unwrap_or(OnLoss::default_for(raw.role)),
-    };
-    tree.tickets().map(|(doc, raw)| (doc.name.clone(), to_ticket(raw))).collect()
+    }
 }

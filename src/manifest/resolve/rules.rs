@@ -7,31 +7,39 @@ use crate::document::Doc;
 use crate::findings::Code;
 use crate::findings::FindingReport;
 use crate::schema::raw::{RawCalendar, RawRule};
+use crate::yaml::tree::SourceSpan;
 use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule};
 
 /// None only for rules that [`check`] refuses.
 pub fn resolve_rule(raw: &RawRule) -> Option<Rule> {
-    let resolve_all = |rules: &Vec<RawRule>| rules.iter().map(resolve_rule).collect::<Option<Vec<Rule>>>();
-    Some(if let Some(rules) = &raw.all {
-        Rule::All(resolve_all(rules)?)
-    } else if let Some(rules) = &raw.any {
-        Rule::Any(resolve_all(rules)?)
-    } else if let Some(between) = &raw.between {
-        Rule::Between(between.from.as_ref().map(|from| from.0), between.until.as_ref().map(|until| until.0))
-    } else if let Some(time) = &raw.after {
-        Rule::After(time.0)
-    } else if let Some(time) = &raw.before {
-        Rule::Before(time.0)
-    } else if let Some(calendar) = &raw.calendar {
-        Rule::Calendar(calendar_ranges(calendar).collect())
-    } else {
-        Rule::Label(LabelComparison {
-            key: raw.key.clone()?,
-            operator: raw.operator?,
-            value: raw.value.as_ref().map(|value| value.0.clone()),
-            compare_as: raw.compare_as,
-        })
-    })
+    if let Some(rules) = &raw.all {
+        return resolve_rules(rules).map(Rule::All);
+    }
+    if let Some(rules) = &raw.any {
+        return resolve_rules(rules).map(Rule::Any);
+    }
+    if let Some(between) = &raw.between {
+        return Some(Rule::Between(between.from.map(|from| from.0), between.until.map(|until| until.0)));
+    }
+    if let Some(time) = &raw.after {
+        return Some(Rule::After(time.0));
+    }
+    if let Some(time) = &raw.before {
+        return Some(Rule::Before(time.0));
+    }
+    if let Some(calendar) = &raw.calendar {
+        return Some(Rule::Calendar(calendar_ranges(calendar).collect()));
+    }
+    Some(Rule::Label(LabelComparison {
+        key: raw.key.clone()?,
+        operator: raw.operator?,
+        value: raw.value.as_ref().map(|value| value.0.clone()),
+        compare_as: raw.compare_as,
+    }))
+}
+
+fn resolve_rules(rules: &[RawRule]) -> Option<Vec<Rule>> {
+    rules.iter().map(resolve_rule).collect()
 }
 
 fn calendar_ranges(raw: &RawCalendar) -> impl Iterator<Item = (Field, CalendarRange)> {
@@ -62,7 +70,7 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport
         ("calendar", raw.calendar.is_some()),
     ];
     let present_forms: Vec<&str> = forms.iter().filter(|(_, is_present)| *is_present).map(|(name, _)| *name).collect();
-    let field_span = |field: &str| doc.span(&[path, &[field]].concat());
+
     match present_forms.as_slice() {
         [] => {
             let help = "write `key` and `operator`, or one of `all`, `any`, `between`, `after`, `before`, `calendar`";
@@ -72,44 +80,53 @@ pub fn check(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport
         [first, second, ..] => {
             let message = format!("`{first}` and `{second}` in one rule");
             let help = "write two rules, in `all` or `any`".to_owned();
-            report.add(Code::ContradictingFields, doc.file, field_span(second), message, Some(help));
+            report.add(Code::ContradictingFields, doc.file, field_span(doc, path, second), message, Some(help));
         }
     }
     if raw.key.is_some() {
-        let needs_value = match raw.operator {
-            Some(Operator::Exists | Operator::DoesNotExist) => Some(false),
-            Some(_) => Some(true),
-            None => None,
-        };
-        match (needs_value, raw.value.is_some()) {
-            (None, _) => {
-                let message = "`operator` is missing in a rule";
-                report.add(
-                    Code::MissingField,
-                    doc.file,
-                    field_span("key"),
-                    message,
-                    Some("such as `operator: Equal`".into()),
-                );
-            }
-            (Some(true), false) => {
-                report.add(Code::MissingField, doc.file, field_span("operator"), "`value` is missing in a rule", None);
-            }
-            (Some(false), true) => {
-                let message = "`value` has no effect on an operator that only asks whether there is one";
-                report.add(Code::NoEffect, doc.file, field_span("value"), message, Some("remove the line".into()));
-            }
-            (Some(true), true) | (Some(false), false) => {}
-        }
+        check_comparison(doc, path, raw, report);
     }
     let is_empty_range = raw.between.as_ref().is_some_and(|between| between.from.is_none() && between.until.is_none());
     if is_empty_range {
         let help = "write `from`, `until` or both".to_owned();
-        report.add(Code::MissingField, doc.file, field_span("between"), "`between` without an end", Some(help));
+        report.add(
+            Code::MissingField,
+            doc.file,
+            field_span(doc, path, "between"),
+            "`between` without an end",
+            Some(help),
+        );
     }
     for (field, rules) in [("all", &raw.all), ("any", &raw.any)] {
         for (index, nested_rule) in rules.iter().flatten().enumerate() {
             check(doc, &[path, &[field, &index.to_string()]].concat(), nested_rule, report);
         }
     }
+}
+
+/// Checks that a rule with `key` has an operator, and a value if and only if the operator needs one.
+fn check_comparison(doc: &Doc, path: &[&str], raw: &RawRule, report: &mut FindingReport) {
+    let Some(operator) = raw.operator else {
+        let message = "`operator` is missing in a rule";
+        let help = "such as `operator: Equal`".to_owned();
+        report.add(Code::MissingField, doc.file, field_span(doc, path, "key"), message, Some(help));
+        return;
+    };
+    let needs_value = !matches!(operator, Operator::Exists | Operator::DoesNotExist);
+    if needs_value && raw.value.is_none() {
+        report.add(
+            Code::MissingField,
+            doc.file,
+            field_span(doc, path, "operator"),
+            "`value` is missing in a rule",
+            None,
+        );
+    } else if !needs_value && raw.value.is_some() {
+        let message = "`value` has no effect on an operator that only asks whether there is one";
+        report.add(Code::NoEffect, doc.file, field_span(doc, path, "value"), message, Some("remove the line".into()));
+    }
+}
+
+fn field_span(doc: &Doc, rule_path: &[&str], field: &str) -> SourceSpan {
+    doc.span(&[rule_path, &[field]].concat())
 }

@@ -67,11 +67,20 @@ impl<'a> ResourceTopology<'a> {
 
     /// The clone with this name, or the clone of this resource or of its group.
     pub fn enclosing_clone(&self, name: &str) -> Option<(&'a str, &'a RawClone)> {
-        let clone = self.clones.get_key_value(name).map(|(name, _)| *name);
-        let of_resource = || self.clone_of.get(name).copied();
-        let of_group = || self.group_of(name).and_then(|group| self.clone_of.get(group).copied());
-        let clone = clone.or_else(of_resource).or_else(of_group)?;
-        self.clones.get(clone).map(|raw| (clone, *raw))
+        if let Some((name, raw)) = self.clones.get_key_value(name) {
+            return Some((name, raw));
+        }
+        let clone = self.clone_of.get(name).or_else(|| self.clone_of.get(self.group_of(name)?))?;
+        Some((clone, self.clones.get(clone)?))
+    }
+
+    /// The names under which constraints apply to a resource: its own, and those of its group, clone and bundle.
+    pub fn self_and_containers<'n>(&self, resource: &'n str) -> Vec<&'n str>
+    where
+        'a: 'n,
+    {
+        let clone = self.enclosing_clone(resource).map(|(name, _)| name);
+        [Some(resource), self.group_of(resource), clone, self.bundle_of(resource)].into_iter().flatten().collect()
     }
 
     /// The outermost container of a name: its clone, otherwise its group, otherwise itself.

@@ -77,15 +77,21 @@ impl ManifestSchemas {
         &self.definitions[name]
     }
 
+    /// The `type` of a schema, or of the schema that it refers to.
+    pub fn type_of<'a>(&'a self, schema: &'a Value) -> Option<&'a str> {
+        self.resolve_ref(schema).get("type")?.as_str()
+    }
+
     /// Follows `$ref`s and single-element `anyOf`s.
     pub fn resolve_ref<'a>(&'a self, mut schema: &'a Value) -> &'a Value {
         // Eight steps are enough: the types never nest references deeper.
         for _ in 0..8 {
-            let target = schema.get("$ref").and_then(Value::as_str).and_then(|path| path.strip_prefix("#/$defs/"));
-            match (target.and_then(|name| self.definitions.get(name)), schema.get("anyOf").and_then(Value::as_array)) {
-                (Some(definition), _) => schema = definition,
-                (None, Some(only)) if only.len() == 1 => schema = &only[0],
-                (None, _) => break,
+            if let Some(definition) = referenced_name(schema).and_then(|name| self.definitions.get(name)) {
+                schema = definition;
+            } else if let Some([only]) = schema["anyOf"].as_array().map(Vec::as_slice) {
+                schema = only;
+            } else {
+                break;
             }
         }
         schema
@@ -131,8 +137,8 @@ fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Ma
     while let Some(value) = queue.pop() {
         match value {
             Value::Object(fields) => {
-                let name = fields.get("$ref").and_then(Value::as_str).and_then(|path| path.strip_prefix("#/$defs/"));
-                if let Some((name, definition)) = name.and_then(|name| definitions.get_key_value(name))
+                if let Some((name, definition)) =
+                    referenced_name(value).and_then(|name| definitions.get_key_value(name))
                     && reached.insert(name.clone(), definition.clone()).is_none()
                 {
                     queue.push(definition);
@@ -146,6 +152,11 @@ fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Ma
     reached
 }
 
+/// The name of the definition in a schema's `$ref`.
+fn referenced_name(schema: &Value) -> Option<&str> {
+    schema.get("$ref")?.as_str()?.strip_prefix("#/$defs/")
+}
+
 /// The name of the definition for a reference to a variable (`${name}`).
 const VARIABLE_REFERENCE: &str = "Reference";
 /// Definitions that only Overlay documents use. Their own fields cannot contain variables.
@@ -155,14 +166,12 @@ const OVERLAY_DEFINITIONS: [&str; 5] = ["RawOverlay", "RawVariable", "VariableTy
 /// change.
 fn allow_variable_references(schema: &mut Value) {
     let Value::Object(fields) = schema else { return };
-    let has_type = |name: &str| fields.get("type").and_then(Value::as_str) == Some(name);
+    let type_name = fields.get("type").and_then(Value::as_str);
     let is_restricted = ["pattern", "enum", "format"].iter().any(|key| fields.contains_key(*key));
-    let is_enum = fields.contains_key("oneOf") || (fields.contains_key("enum") && !has_type("object"));
+    let is_enum = fields.contains_key("oneOf") || (fields.contains_key("enum") && type_name != Some("object"));
     let is_simple_value = is_enum
-        || has_type("integer")
-        || has_type("boolean")
-        || has_type("array")
-        || (has_type("string") && is_restricted);
+        || matches!(type_name, Some("integer" | "boolean" | "array"))
+        || (type_name == Some("string") && is_restricted);
     let accepts_any_text = fields.get("pattern").and_then(Value::as_str) == Some("^");
     // First the inner schemas. After a schema is wrapped, its inside is not visited again.
     for key in ["items", "additionalProperties"] {

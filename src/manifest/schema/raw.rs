@@ -4,7 +4,7 @@
 //! checks documents against the schemas, editors use them, and `schemas/` holds a copy. The doc comments here become
 //! the descriptions in the schemas.
 //!
-//! Deliberately absent: defaults (`resolve`), and rules that involve several fields or documents (`check`).
+//! Deliberately absent: most defaults (`resolve`), and rules that involve several fields or documents (`check`).
 
 use hafen_model::{
     ConfirmedBy, Discovery, DriftPolicy, FenceWhen, FencingAction, Influence, MultipleActive, NodeRole, OnFail, OnLoss,
@@ -641,7 +641,33 @@ pub enum Profile {
     Fast,
 }
 
+impl RawNode {
+    pub fn role(&self) -> NodeRole {
+        self.role.unwrap_or(NodeRole::Voter)
+    }
+}
+
+impl RawLocation {
+    pub fn strength(&self) -> Strength {
+        self.strength.unwrap_or(Strength::Required)
+    }
+}
+
+impl RawContainer {
+    pub fn replicas(&self) -> u32 {
+        self.replicas.or(self.promoted).unwrap_or(1)
+    }
+}
+
+/// Whether an optional map, such as `params` or `secrets`, has this key.
+pub fn has_key<T>(map: &Option<BTreeMap<String, T>>, key: &str) -> bool {
+    map.as_ref().is_some_and(|map| map.contains_key(key))
+}
+
 impl RawResource {
+    pub fn is_systemd_unit(&self) -> bool {
+        self.agent.starts_with("systemd:")
+    }
     /// Whether the document describes a set of files, even an empty one.
     pub fn has_file_set(&self) -> bool {
         self.files.is_some()

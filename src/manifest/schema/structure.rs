@@ -11,12 +11,10 @@
 
 use super::formats::{FormatError, check_format, is_valid_name};
 use super::json_schema::ManifestSchemas;
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::yaml::scalar::{ResolvedScalar, Yaml11Meaning, yaml11_meaning};
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::yaml::scalar::{ResolvedScalar, Yaml11Meaning};
 use crate::yaml::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use hafen_model::Kind;
-use hafen_model::text::suggest;
 use hafen_model::text::{self, ConfusableChar};
 use serde_json::Value as Json;
 
@@ -28,7 +26,7 @@ pub fn check(
     root: &YamlNode,
     report: &mut FindingReport,
 ) -> bool {
-    let is_free_text = root.get("kind").and_then(YamlNode::as_str) == Some(Kind::Overlay.as_str());
+    let is_free_text = root.kind() == Some(Kind::Overlay);
     let mut checker = SchemaChecker { schemas, file, report, is_valid: true, is_free_text, odd_character: None };
     checker.check_node(schema, root, "");
     checker.is_valid
@@ -94,7 +92,7 @@ impl SchemaChecker<'_, '_> {
         }
     }
 
-    /// Warns of a text without quotes that goes on in the next line and seems to have a field there.
+    /// Warns of a text without quotes that continues on the next line and seems to have a field there.
     fn report_swallowed_line(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         if self.is_free_text || !scalar.is_plain || span.line == span.end_line {
             return;
@@ -112,7 +110,7 @@ impl SchemaChecker<'_, '_> {
         if let YamlValue::Scalar(scalar) = &node.value
             && scalar.resolve() == ResolvedScalar::Null
         {
-            // An empty value takes no room. What does is taken for an anchor.
+            // An empty value has an empty span. If the span is not empty, the parser read the text as an anchor.
             let is_anchor = scalar.text.is_empty() && node.span.column < node.span.end_column;
             let help = match schema.get("type").and_then(Json::as_str) {
                 _ if is_anchor => "a text that begins with `&` needs quotes",
@@ -132,14 +130,15 @@ impl SchemaChecker<'_, '_> {
                 (Some("object"), YamlValue::Map(entries)) => self.check_object(schema, node, entries, field),
                 (Some("array"), YamlValue::List(items)) => {
                     let items_schema = schema.get("items").unwrap_or(&Json::Null);
-                    let expects_lists =
-                        schemas.resolve_ref(items_schema).get("type").and_then(Json::as_str) == Some("array");
+                    let expects_lists = schemas.type_of(items_schema) == Some("array");
                     if expects_lists && let Some(texts) = scalar_texts(items) {
                         let message = format!("`{field}` must be a list of lists, not a list of words");
                         let help = format!("write `[[{}]]`", texts.join(", "));
                         return self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                     }
-                    items.iter().for_each(|item| self.check_node(items_schema, item, field));
+                    for item in items {
+                        self.check_node(items_schema, item, field);
+                    }
                 }
                 (Some("string"), YamlValue::Scalar(scalar)) => self.check_string(schema, scalar, node.span, field),
                 (Some("integer"), YamlValue::Scalar(scalar)) => self.check_integer(schema, scalar, node.span, field),
@@ -188,17 +187,9 @@ impl SchemaChecker<'_, '_> {
     /// The alternatives in our schemas always have different types, so the type of the value selects one.
     fn check_any_of(&mut self, branches: &[Json], node: &YamlNode, field: &str) {
         let schemas = self.schemas;
-        let type_of =
-            |schema: &Json| schemas.resolve_ref(schema).get("type").and_then(Json::as_str).unwrap_or("").to_owned();
-        let matches_type = |type_name: &str| match (&node.value, type_name) {
-            (YamlValue::Map(_), "object") | (YamlValue::List(_), "array") => true,
-            (YamlValue::Scalar(scalar), "integer") => matches!(scalar.resolve(), ResolvedScalar::Int(_)),
-            (YamlValue::Scalar(scalar), "string") => !matches!(scalar.resolve(), ResolvedScalar::Int(_)),
-            _ => false,
-        };
-        match branches.iter().find(|schema| matches_type(&type_of(schema))) {
-            Some(schema) => self.check_node(schema, node, field),
-            None => self.report_wrong_type(&type_of(&branches[0]), node, field),
+        match branches.iter().find(|branch| has_type(node, schemas.type_of(branch))) {
+            Some(branch) => self.check_node(branch, node, field),
+            None => self.report_wrong_type(schemas.type_of(&branches[0]).unwrap_or_default(), node, field),
         }
     }
 
@@ -221,11 +212,10 @@ impl SchemaChecker<'_, '_> {
                 self.check_node(schema, &entry.value, key);
             } else {
                 let known_fields: Vec<&str> = properties.keys().map(String::as_str).collect();
-                let help = match (split_unspaced_field(key), suggest::closest_match(key, known_fields.iter().copied()))
-                {
-                    (Some((key, value)), _) => format!("write `{key}: {value}`"),
-                    (None, Some(nearest)) => format!("did you mean `{nearest}`?"),
-                    (None, None) => format!("the fields here are {}", backticked_list(&known_fields)),
+                let help = match split_unspaced_field(key) {
+                    Some((key, value)) => format!("write `{key}: {value}`"),
+                    None => did_you_mean(key, known_fields.iter().copied())
+                        .unwrap_or_else(|| format!("the fields here are {}", backticked_list(&known_fields))),
                 };
                 let context = if field.is_empty() { String::new() } else { format!(" in `{field}`") };
                 self.add_finding(
@@ -245,9 +235,8 @@ impl SchemaChecker<'_, '_> {
 
     fn check_free_key(&mut self, entry: &YamlEntry) {
         // Accept `y` and `n` as keys, because parameters often have these names.
-        if entry.key.is_plain
-            && entry.key.text.len() > 1
-            && let Some(meaning) = yaml11_meaning(&entry.key.text)
+        if entry.key.text.len() > 1
+            && let Some(meaning) = entry.key.yaml11_meaning()
         {
             self.report_yaml11(&entry.key, entry.key_span, meaning);
         } else if entry.key.text.is_empty() {
@@ -274,8 +263,8 @@ impl SchemaChecker<'_, '_> {
             return;
         }
         let choice_list = backticked_list(allowed_values);
-        let help = match suggest::closest_match(text, allowed_values.iter().copied()) {
-            Some(nearest) => format!("did you mean `{nearest}`?"),
+        let help = match did_you_mean(text, allowed_values.iter().copied()) {
+            Some(suggestion) => suggestion,
             None if allowed_values.len() == 1 => format!("write `{}`", allowed_values[0]),
             None => format!("one of {choice_list}"),
         };
@@ -284,7 +273,7 @@ impl SchemaChecker<'_, '_> {
 
     fn check_string(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
         let format = format_of(schema);
-        if let Some(meaning) = scalar.is_plain.then(|| yaml11_meaning(&scalar.text)).flatten() {
+        if let Some(meaning) = scalar.yaml11_meaning() {
             return self.report_yaml11(scalar, span, meaning);
         }
         let resolved = scalar.resolve();
@@ -312,13 +301,13 @@ impl SchemaChecker<'_, '_> {
     }
 
     fn check_integer(&mut self, schema: &Json, scalar: &YamlScalar, span: SourceSpan, field: &str) {
-        if let Some(meaning) = scalar.is_plain.then(|| yaml11_meaning(&scalar.text)).flatten() {
+        if let Some(meaning) = scalar.yaml11_meaning() {
             return self.report_yaml11(scalar, span, meaning);
         }
-        let limit = |name: &str| schema.get(name).and_then(Json::as_i64);
+
         let is_unsigned = schema.get("format").and_then(Json::as_str) == Some("uint32");
-        let min = limit("minimum").unwrap_or(if is_unsigned { 0 } else { i32::MIN.into() });
-        let max = limit("maximum").unwrap_or(if is_unsigned { u32::MAX.into() } else { i32::MAX.into() });
+        let min = schema["minimum"].as_i64().unwrap_or(if is_unsigned { 0 } else { i32::MIN.into() });
+        let max = schema["maximum"].as_i64().unwrap_or(if is_unsigned { u32::MAX.into() } else { i32::MAX.into() });
         match scalar.resolve() {
             ResolvedScalar::Int(number) if (i128::from(min)..=i128::from(max)).contains(&number) => {}
             ResolvedScalar::Int(number) => {
@@ -327,7 +316,8 @@ impl SchemaChecker<'_, '_> {
             }
             resolved => {
                 let is_quoted_number = scalar.text.parse::<i64>().is_ok();
-                let help = is_quoted_number.then(|| format!("write `{}` without quotes", scalar.text));
+                let help =
+                    if is_quoted_number { Some(format!("write `{}` without quotes", scalar.text)) } else { None };
                 let actual = match resolved {
                     ResolvedScalar::Float(_) => format!("`{}`", scalar.text),
                     ResolvedScalar::Null | ResolvedScalar::Bool(_) | ResolvedScalar::Int(_) | ResolvedScalar::Str => {
@@ -350,25 +340,32 @@ impl SchemaChecker<'_, '_> {
             "no" | "off" | "n" | "false" => "write `false`",
             _ => "write `true` or `false`",
         };
-        let code = if scalar.is_plain && yaml11_meaning(&scalar.text).is_some() {
-            Code::Yaml11Ambiguity
+        if scalar.yaml11_meaning().is_some() {
+            let message = format!("`{field}` must be `true` or `false`; `{}` means that only in YAML 1.1", scalar.text);
+            self.add_finding(Code::Yaml11Ambiguity, span, message, Some(help.into()));
         } else {
-            Code::WrongType
-        };
-        let message = if code == Code::Yaml11Ambiguity {
-            format!("`{field}` must be `true` or `false`; `{}` means that only in YAML 1.1", scalar.text)
-        } else {
-            format!("`{field}` must be `true` or `false`, not {}", describe_scalar(resolved))
-        };
-        self.add_finding(code, span, message, Some(help.into()));
+            let message = format!("`{field}` must be `true` or `false`, not {}", describe_scalar(resolved));
+            self.add_finding(Code::WrongType, span, message, Some(help.into()));
+        }
     }
 }
 
-/// The key and value of a field that lacks the space behind its `:`. An address such as `https://…` is none.
+/// The key and value of a field that lacks the space after its `:`. A URL does not count as such a field.
 fn split_unspaced_field(text: &str) -> Option<(&str, &str)> {
     let (key, value) = text.split_once(':')?;
     let is_key = key.starts_with(char::is_alphabetic) && is_valid_name(key);
     (is_key && !value.is_empty() && !value.starts_with('/')).then_some((key, value))
+}
+
+/// Whether a node selects the branch of an `anyOf` that has this type.
+fn has_type(node: &YamlNode, type_name: Option<&str>) -> bool {
+    let node_type = match &node.value {
+        YamlValue::Map(_) => "object",
+        YamlValue::List(_) => "array",
+        YamlValue::Scalar(scalar) if matches!(scalar.resolve(), ResolvedScalar::Int(_)) => "integer",
+        YamlValue::Scalar(_) => "string",
+    };
+    type_name == Some(node_type)
 }
 
 fn format_of(schema: &Json) -> &str {

@@ -8,15 +8,34 @@
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::spec::window;
 use hafen_model::{CalendarRange, Score, UnixTime, duration};
-use schemars::{JsonSchema, Schema, SchemaGenerator, json_schema};
+use schemars::json_schema;
 use serde::{Deserialize, Deserializer};
-use std::borrow::Cow;
 use std::convert::Infallible;
 use std::net::IpAddr;
 use std::time::Duration;
 
 /// The form of names as a regular expression, for editors.
 pub const NAME_PATTERN: &str = "^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$";
+
+/// Implements `JsonSchema` with a schema that is written by hand and repeated wherever the type is used.
+macro_rules! inline_schema {
+    ($name:ident, $schema:expr) => {
+        impl schemars::JsonSchema for $name {
+            fn schema_name() -> std::borrow::Cow<'static, str> {
+                stringify!($name).into()
+            }
+
+            fn inline_schema() -> bool {
+                true
+            }
+
+            fn json_schema(_: &mut schemars::SchemaGenerator) -> schemars::Schema {
+                $schema
+            }
+        }
+    };
+}
+pub(crate) use inline_schema;
 
 /// Defines a string type with a form of its own. The schema's `format` names the form, and `structure` checks it.
 macro_rules! formatted {
@@ -31,17 +50,7 @@ macro_rules! formatted {
                 $parse(&text).map($name).map_err(serde::de::Error::custom)
             }
         }
-        impl JsonSchema for $name {
-            fn schema_name() -> Cow<'static, str> {
-                stringify!($name).into()
-            }
-            fn inline_schema() -> bool {
-                true
-            }
-            fn json_schema(_: &mut SchemaGenerator) -> Schema {
-                json_schema!({ "type": "string", "format": $format, "pattern": $pattern })
-            }
-        }
+        inline_schema!($name, json_schema!({ "type": "string", "format": $format, "pattern": $pattern }));
     };
 }
 
@@ -98,20 +107,12 @@ impl<'de> Deserialize<'de> for RawQuantity {
         number.map(RawQuantity).ok_or_else(|| serde::de::Error::custom("not a whole number"))
     }
 }
-impl JsonSchema for RawQuantity {
-    fn schema_name() -> Cow<'static, str> {
-        "Quantity".into()
-    }
-    fn inline_schema() -> bool {
-        true
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [
+inline_schema!(
+    RawQuantity,
+    json_schema!({ "anyOf": [
             { "type": "string", "format": "hafen-integer", "pattern": "^[0-9]{1,18}$" },
-            { "type": "integer", "minimum": 0, "maximum": 999_999_999_999_999_999_u64 },
-        ] })
-    }
-}
+            { "type": "integer", "minimum": 0, "maximum": 999_999_999_999_999_999_u64 }    ] })
+);
 
 /// A range of whole numbers: `5-7`, `5-`, `-7`. A single number needs no quotes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -127,20 +128,12 @@ impl<'de> Deserialize<'de> for RawRange {
         text.parse().map(RawRange).map_err(serde::de::Error::custom)
     }
 }
-impl JsonSchema for RawRange {
-    fn schema_name() -> Cow<'static, str> {
-        "Range".into()
-    }
-    fn inline_schema() -> bool {
-        true
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [
+inline_schema!(
+    RawRange,
+    json_schema!({ "anyOf": [
             { "type": "string", "format": "hafen-range", "pattern": "^[0-9]*(-[0-9]*)?$" },
-            { "type": "integer" },
-        ] })
-    }
-}
+            { "type": "integer" }    ] })
+);
 
 /// The weight of a constraint: a number, or the word `Infinite`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -159,17 +152,9 @@ impl<'de> Deserialize<'de> for RawWeight {
         number.map(RawWeight).ok_or_else(|| serde::de::Error::custom("not a weight"))
     }
 }
-impl JsonSchema for RawWeight {
-    fn schema_name() -> Cow<'static, str> {
-        "Weight".into()
-    }
-    fn inline_schema() -> bool {
-        true
-    }
-    fn json_schema(_: &mut SchemaGenerator) -> Schema {
-        json_schema!({ "anyOf": [
+inline_schema!(
+    RawWeight,
+    json_schema!({ "anyOf": [
             { "type": "integer", "minimum": 0, "maximum": 999_999 },
-            { "type": "string", "enum": [INFINITE] },
-        ] })
-    }
-}
+            { "type": "string", "enum": [INFINITE] }    ] })
+);

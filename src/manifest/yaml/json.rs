@@ -9,9 +9,6 @@ use super::tree::{SourceSpan, YamlEntry, YamlNode, YamlScalar, YamlValue};
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use std::fmt;
 
-const FILE_START_SPAN: SourceSpan =
-    SourceSpan { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, provenance_id: 0 };
-
 /// Reads one JSON value.
 pub fn parse(bytes: &[u8]) -> Result<YamlNode, serde_json::Error> {
     serde_json::from_slice::<OrderedJson>(bytes).map(|ordered| ordered.0)
@@ -20,7 +17,7 @@ pub fn parse(bytes: &[u8]) -> Result<YamlNode, serde_json::Error> {
 struct OrderedJson(YamlNode);
 
 fn json_node(value: YamlValue) -> OrderedJson {
-    OrderedJson(YamlNode { span: FILE_START_SPAN, value })
+    OrderedJson(YamlNode { span: SourceSpan::FILE_START, value })
 }
 
 fn json_scalar(text: String, is_plain: bool) -> OrderedJson {
@@ -69,7 +66,11 @@ impl<'de> Visitor<'de> for OrderedJsonVisitor {
     fn visit_map<A: MapAccess<'de>>(self, mut fields: A) -> Result<OrderedJson, A::Error> {
         let mut entries = Vec::new();
         while let Some((text, OrderedJson(value))) = fields.next_entry::<String, OrderedJson>()? {
-            entries.push(YamlEntry { key: YamlScalar { text, is_plain: false }, key_span: FILE_START_SPAN, value });
+            entries.push(YamlEntry {
+                key: YamlScalar { text, is_plain: false },
+                key_span: SourceSpan::FILE_START,
+                value,
+            });
         }
         Ok(json_node(YamlValue::Map(entries)))
     }

@@ -71,7 +71,7 @@ fn is_decimal_float(text: &str) -> bool {
         Some((mantissa, exponent)) => (mantissa, Some(exponent)),
         None => (text, None),
     };
-    let is_digits = |part: &str| !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
+
     let is_valid_mantissa = match mantissa.split_once('.') {
         None => is_digits(mantissa),
         Some(("", fraction)) => is_digits(fraction),
@@ -125,13 +125,19 @@ pub fn yaml11_meaning(text: &str) -> Option<Yaml11Meaning> {
     }
     let mut parts = digits.split(':');
     let first = parts.next().unwrap_or_default();
-    let is_base60_digit =
-        |part: &str| matches!(part.len(), 1 | 2) && part.parse::<u8>().is_ok_and(|number| number < 60);
-    let starts_with_number = !first.is_empty() && first.bytes().all(|b| b.is_ascii_digit());
-    if starts_with_number && digits.contains(':') && parts.all(is_base60_digit) {
+
+    if is_digits(first) && digits.contains(':') && parts.all(is_base60_digit) {
         return Some(Yaml11Meaning::Base60);
     }
     None
+}
+
+fn is_digits(text: &str) -> bool {
+    !text.is_empty() && text.bytes().all(|b| b.is_ascii_digit())
+}
+
+fn is_base60_digit(text: &str) -> bool {
+    matches!(text.len(), 1 | 2) && text.parse::<u8>().is_ok_and(|number| number < 60)
 }
 
 #[cfg(test)]

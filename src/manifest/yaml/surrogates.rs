@@ -10,8 +10,7 @@ const PLACEHOLDER_RANGE: std::ops::RangeInclusive<char> = '\u{E800}'..='\u{EFFF}
 /// Replaces all pairs. None: there is nothing to replace.
 pub fn mask_surrogates(text: &str) -> Option<String> {
     let has_pairs = ["\\ud", "\\uD"].iter().any(|prefix| text.contains(prefix));
-    let has_placeholders = || text.match_indices("\\u").any(|(offset, _)| surrogate_at(text, offset, 0xE8).is_some());
-    if !has_pairs || text.contains(|c| PLACEHOLDER_RANGE.contains(&c)) || has_placeholders() {
+    if !has_pairs || has_placeholders(text) {
         return None;
     }
     let mut masked = text.as_bytes().to_vec();
@@ -25,15 +24,14 @@ pub fn mask_surrogates(text: &str) -> Option<String> {
                 masked[offset + 8] += 1;
                 offset += 12;
             }
-            // The character behind a backslash does not begin an escape.
+            // The character after a backslash does not begin an escape.
             _ => offset += 1 + text[offset + 1..].chars().next().map_or(0, char::len_utf8),
         }
     }
     String::from_utf8(masked).ok()
 }
 
-/// Puts characters in the place of hidden pairs. `quoted`: the text was in double quotes; escapes mean nothing
-/// elsewhere.
+/// Restores the masked pairs. Only in double quotes do they stand for a character; elsewhere they are plain text.
 pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     let mut unmasked = String::with_capacity(text.len());
     let mut offset = 0;
@@ -55,12 +53,18 @@ pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     unmasked
 }
 
-/// Reads the escape `\uXXXX` at this place, if it is in the 2,048 characters from `first` times 256 on: its number
-/// among them.
+/// Reads the escape `\uXXXX` at this place, if it is in the 2,048 characters that begin at `first_high_byte` times 256,
+/// and returns its position among them.
 fn surrogate_at(text: &str, offset: usize, first_high_byte: u32) -> Option<u32> {
     let digits = text.get(offset..offset + 6)?.strip_prefix("\\u")?;
     let value = u32::from_str_radix(digits, 16).ok()?;
     value.checked_sub(first_high_byte << 8).filter(|number| *number < 0x800)
+}
+
+/// Whether the text itself has placeholder characters, written directly or as escapes.
+fn has_placeholders(text: &str) -> bool {
+    text.contains(|c| PLACEHOLDER_RANGE.contains(&c))
+        || text.match_indices("\\u").any(|(offset, _)| surrogate_at(text, offset, 0xE8).is_some())
 }
 
 #[cfg(test)]

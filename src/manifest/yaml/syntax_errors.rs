@@ -1,14 +1,15 @@
-//! Finds the slip of the pen behind a syntax error.
+//! Finds the typing mistake that caused a syntax error.
 //!
-//! Input → output: a text, and what a parser said where it gave up → a [`SyntaxMistake`]: the place to change, what is
-//! wrong there, and what to write. None: only the parser's words are known.
+//! Input → output: a text, and the parser's error → a [`SyntaxMistake`]: the place to change, what is
+//! wrong there, and what to write. None: only the parser's message is known.
 //!
-//! A parser often notices a slip in the next line, so the lines above are looked at too. Whatever is decided here, the
-//! text is no YAML: nothing in this file changes what a valid text means.
+//! A parser often notices a mistake only in the next line, so the lines above are looked at too. Whatever is decided
+//! here, the text is no YAML: nothing in this file changes what a valid text means.
 
 use hafen_model::text::suggest;
+use std::ops::Range;
 
-/// A slip of the pen. Lines and columns count from 1, columns in characters; the end is exclusive.
+/// A typing mistake. Lines and columns count from 1, columns in characters; the end is exclusive.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SyntaxMistake {
     pub line: usize,
@@ -24,39 +25,78 @@ const INDICATORS: &str = "@%`,]}|>?*&!";
 /// `---` in a line of its own ends a document.
 const DOCUMENT_SEPARATOR: &str = "---";
 
-/// Finds the slip behind the words `info` of the parser, which stopped at `line` (from 1) and `column` (from 0).
+/// Finds the mistake that made the parser stop with this message at `line` (from 1) and `column` (from 0).
 pub fn diagnose(text: &str, parser_message: &str, line: usize, column: usize) -> Option<SyntaxMistake> {
     let lines: Vec<&str> = text.lines().collect();
     let last_content_line = (0..lines.len()).rev().find(|line_index| has_content(lines[*line_index]))?;
-    // At the end of the text the parser names a place behind it.
+    // At the end of the text the parser names a place after it.
     let (line_index, column) = if line > last_content_line + 1 {
         (last_content_line, char_count(lines[last_content_line]))
     } else {
         (line.max(1) - 1, column)
     };
     let source = SourceLines { lines };
-    let is_flow_error = ["flow", "',' or", "illegal placement"].iter().any(|phrase| parser_message.contains(phrase));
-    match parser_message {
-        _ if parser_message.contains("tab") => source.tab_in_indentation(line_index),
-        _ if parser_message.contains("valid YAML whitespace") => source.tab_after_indicator(line_index),
-        _ if parser_message.contains("unknown anchor") => source.unknown_alias(line_index, column),
-        _ if parser_message.contains("escape") || parser_message.contains("hexadecimal") => {
-            source.invalid_escape(line_index, column)
-        }
-        _ if parser_message.contains("trailing content") => source.text_after_quote(line_index, column),
-        _ if parser_message.contains("quoted scalar") => source.unclosed_quote(line_index, column),
-        _ if is_flow_error => source.bracket_mistake(line_index, column),
-        _ if parser_message.contains("simple key") => source.mistake_at_or_above(line_index, 3),
-        _ if parser_message.contains("mapping values") => source
+    match ParserError::classify(parser_message) {
+        ParserError::Tab => source.tab_in_indentation(line_index),
+        ParserError::Whitespace => source.tab_after_indicator(line_index),
+        ParserError::UnknownAnchor => source.unknown_alias(line_index, column),
+        ParserError::Escape => source.invalid_escape(line_index, column),
+        ParserError::TrailingContent => source.text_after_quote(line_index, column),
+        ParserError::QuotedScalar => source.unclosed_quote(line_index, column),
+        ParserError::FlowCollection => source.bracket_mistake(line_index, column),
+        ParserError::SimpleKey => source.mistake_at_or_above(line_index, 3),
+        ParserError::MappingValue => source
             .colon_in_value(line_index, column)
             .or_else(|| source.mistake_at_or_above(line_index, 2))
             .or_else(|| Some(source.wrong_indentation(line_index))),
-        _ if parser_message.contains("expected key") || parser_message.contains("block collection") => source
+        ParserError::ExpectedKey => source
             .text_after_bracket(line_index, column)
             .or_else(|| source.mistake_at_or_above(line_index, 1))
             .or_else(|| Some(source.wrong_indentation(line_index))),
-        _ if parser_message.contains("block sequence entries") => source.list_after_key(line_index, column),
-        _ => source.unquoted_indicator(line_index, column),
+        ParserError::SequenceEntry => source.list_after_key(line_index, column),
+        ParserError::Other => source.unquoted_indicator(line_index, column),
+    }
+}
+
+/// The kinds of errors of `saphyr_parser`, which distinguishes them only by their messages.
+#[derive(Clone, Copy)]
+enum ParserError {
+    Tab,
+    Whitespace,
+    UnknownAnchor,
+    Escape,
+    TrailingContent,
+    QuotedScalar,
+    FlowCollection,
+    SimpleKey,
+    MappingValue,
+    ExpectedKey,
+    SequenceEntry,
+    Other,
+}
+
+impl ParserError {
+    /// Phrases in the parser's messages. The first one that a message contains decides.
+    const PHRASES: [(&str, Self); 15] = [
+        ("tab", Self::Tab),
+        ("valid YAML whitespace", Self::Whitespace),
+        ("unknown anchor", Self::UnknownAnchor),
+        ("escape", Self::Escape),
+        ("hexadecimal", Self::Escape),
+        ("trailing content", Self::TrailingContent),
+        ("quoted scalar", Self::QuotedScalar),
+        ("flow", Self::FlowCollection),
+        ("',' or", Self::FlowCollection),
+        ("illegal placement", Self::FlowCollection),
+        ("simple key", Self::SimpleKey),
+        ("mapping values", Self::MappingValue),
+        ("expected key", Self::ExpectedKey),
+        ("block collection", Self::ExpectedKey),
+        ("block sequence entries", Self::SequenceEntry),
+    ];
+
+    fn classify(message: &str) -> Self {
+        Self::PHRASES.into_iter().find(|(phrase, _)| message.contains(phrase)).map_or(Self::Other, |(_, kind)| kind)
     }
 }
 
@@ -88,8 +128,8 @@ impl<'a> SourceLines<'a> {
         message: String,
         help: String,
     ) -> SyntaxMistake {
-        let (line, column) = (line_index + 1, column + 1);
-        SyntaxMistake { line, column, end_column: column + length.max(1), is_tab: false, message, help }
+        let column = column + 1;
+        SyntaxMistake { line: line_index + 1, column, end_column: column + length.max(1), is_tab: false, message, help }
     }
 
     /// The line up to a column.
@@ -98,10 +138,10 @@ impl<'a> SourceLines<'a> {
         &line[..line.len() - from_column(line, column).len()]
     }
 
-    /// A slip that is about everything in a line.
-    fn whole_line_mistake(&self, line_index: usize, message: String, help: String) -> SyntaxMistake {
+    /// A mistake that spans a whole line.
+    fn whole_line_mistake(&self, line_index: usize, message: impl Into<String>, help: String) -> SyntaxMistake {
         let indent = indent_width(self.line(line_index));
-        self.mistake_at(line_index, indent, char_count(self.text_from(line_index, indent)), message, help)
+        self.mistake_at(line_index, indent, char_count(self.text_from(line_index, indent)), message.into(), help)
     }
 
     /// The line above that is not empty and no comment.
@@ -109,30 +149,27 @@ impl<'a> SourceLines<'a> {
         (0..line_index).rev().find(|index| has_content(self.line(*index)))
     }
 
-    fn tab_in_indentation(&self, line_index: usize) -> Option<SyntaxMistake> {
+    fn tab_in_indentation(&self, reported_line: usize) -> Option<SyntaxMistake> {
         // For a tab in front of a text's second line, the parser names the first line.
-        (line_index.saturating_sub(1)..=line_index + 1).find_map(|line_index| {
+        for line_index in reported_line.saturating_sub(1)..=reported_line + 1 {
             let line = self.line(line_index);
-            let indentation = &line[..indent_width(line)];
-            let column = indentation.find('\t').filter(|_| indentation.len() < line.len())?;
-            let mistake = self.mistake_at(
-                line_index,
-                column,
-                1,
-                "a tab in the indentation".to_owned(),
-                "indent with spaces".to_owned(),
-            );
-            Some(SyntaxMistake { is_tab: true, ..mistake })
-        })
+            let (indentation, content) = line.split_at(indent_width(line));
+            if !content.is_empty()
+                && let Some(column) = indentation.find('\t')
+            {
+                let message = "a tab in the indentation".to_owned();
+                let mistake = self.mistake_at(line_index, column, 1, message, "indent with spaces".to_owned());
+                return Some(SyntaxMistake { is_tab: true, ..mistake });
+            }
+        }
+        None
     }
 
     fn tab_after_indicator(&self, line_index: usize) -> Option<SyntaxMistake> {
         let line = self.line(line_index);
         let indicator_offset = [":\t", "-\t"].iter().find_map(|pair| line.find(pair))?;
-        let (column, message) = (
-            char_count(&line[..=indicator_offset]),
-            format!("a tab behind `{}`", &line[indicator_offset..=indicator_offset]),
-        );
+        let column = char_count(&line[..=indicator_offset]);
+        let message = format!("a tab behind `{}`", &line[indicator_offset..=indicator_offset]);
         Some(SyntaxMistake {
             is_tab: true,
             ..self.mistake_at(line_index, column, 1, message, "write a space instead".to_owned())
@@ -142,41 +179,38 @@ impl<'a> SourceLines<'a> {
     fn unknown_alias(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let alias_text = from_column(self.line(line_index), column);
         let name = alias_text.strip_prefix('*')?.split([' ', '\t', ',', ']', '}']).next().unwrap_or_default();
-        let anchors_in_line = |line_index: usize| {
-            let words = self.line(line_index).split([' ', '\t', ',', '[', ']', '{', '}']);
-            words.filter_map(|word| word.strip_prefix('&')).filter(|name| !name.is_empty())
-        };
-        let defines_anchor = |line_index: &usize| anchors_in_line(*line_index).any(|anchor| anchor == name);
-        let mistake = |message: String, help: String| {
-            Some(self.mistake_at(line_index, column, char_count(name) + 1, message, help))
-        };
-        let document_start =
-            (0..=line_index).rev().find(|line| self.line(*line).starts_with(DOCUMENT_SEPARATOR)).unwrap_or(0);
+        let document_start = (0..=line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
         let document_end =
-            (line_index + 1..self.lines.len()).find(|line| self.line(*line).starts_with(DOCUMENT_SEPARATOR));
-        let document_end = document_end.unwrap_or(self.lines.len());
-        if (document_start..=line_index).any(|line| defines_anchor(&line)) {
+            (line_index + 1..self.lines.len()).find(|line| self.is_separator(*line)).unwrap_or(self.lines.len());
+        if self.find_anchor(name, document_start..line_index + 1).is_some() {
             return None;
         }
-        if let Some(later_line) = (line_index + 1..document_end).find(defines_anchor) {
+        let (message, help) = if let Some(later_line) = self.find_anchor(name, line_index + 1..document_end) {
             let message = format!("the anchor `{name}` is only set in line {}", later_line + 1);
-            return mistake(message, "set it where the value is written first, and use `*` below it".to_owned());
-        }
-        if let Some(other_line) = (0..self.lines.len()).find(defines_anchor) {
+            (message, "set it where the value is written first, and use `*` below it".to_owned())
+        } else if let Some(other_line) = self.find_anchor(name, 0..self.lines.len()) {
             let message = format!("the anchor `{name}` is in another document, in line {}", other_line + 1);
-            return mistake(
-                message,
-                format!("an anchor ends with its document, at `{DOCUMENT_SEPARATOR}`: write the value out"),
-            );
-        }
-        let known_anchors: Vec<&str> = (document_start..=line_index).flat_map(anchors_in_line).collect();
-        match suggest::closest_match(name, known_anchors) {
-            Some(nearest) => mistake(format!("there is no anchor `{name}`"), format!("did you mean `*{nearest}`?")),
-            None => self.unquoted_indicator(line_index, column),
-        }
+            (message, format!("an anchor ends with its document, at `{DOCUMENT_SEPARATOR}`: write the value out"))
+        } else {
+            let known_anchors = (document_start..=line_index).flat_map(|line| anchors_in(self.line(line)));
+            let Some(nearest) = suggest::closest_match(name, known_anchors) else {
+                return self.unquoted_indicator(line_index, column);
+            };
+            (format!("there is no anchor `{name}`"), format!("did you mean `*{nearest}`?"))
+        };
+        Some(self.mistake_at(line_index, column, char_count(name) + 1, message, help))
     }
 
-    /// A sign at the beginning of a text that needs quotes.
+    fn is_separator(&self, line_index: usize) -> bool {
+        self.line(line_index).starts_with(DOCUMENT_SEPARATOR)
+    }
+
+    /// The first of these lines that defines the anchor.
+    fn find_anchor(&self, name: &str, mut lines: Range<usize>) -> Option<usize> {
+        lines.find(|line| anchors_in(self.line(*line)).any(|anchor| anchor == name))
+    }
+
+    /// A text that begins with a YAML indicator, and so needs quotes.
     fn unquoted_indicator(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let indent = indent_width(self.line(line_index));
         if ["{%", "{{"].iter().any(|prefix| from_column(self.line(line_index), indent).starts_with(prefix)) {
@@ -187,8 +221,8 @@ impl<'a> SourceLines<'a> {
                 "commit what the template makes, not the template".to_owned(),
             ));
         }
-        let (text, is_in_brackets) =
-            (self.text_from(line_index, column), self.enclosing_bracket(line_index, column).is_some());
+        let text = self.text_from(line_index, column);
+        let is_in_brackets = self.enclosing_bracket(line_index, column).is_some();
         let indicator = text.chars().next().filter(|indicator| INDICATORS.contains(*indicator))?;
         let is_value = self.text_before(line_index, column).trim_end().ends_with([':', '-']);
         if matches!(indicator, ',' | ']' | '}') && (is_in_brackets || !is_value) {
@@ -247,14 +281,15 @@ impl<'a> SourceLines<'a> {
         None
     }
 
-    /// Text behind a quote that closes a value.
+    /// Text after a quote that closes a value.
     fn text_after_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let before = self.text_before(line_index, column);
         let quote = before.chars().rev().find(|c| matches!(c, '"' | '\''))?;
-        let has_odd_quotes = |text: &str| text.matches(quote).count() % 2 == 1;
-        if has_odd_quotes(before) {
+
+        if has_unpaired(quote, before) {
             // This quote should open a text, but it closes one from above.
-            let opening_line = (0..line_index).rev().find(|opening_line| has_odd_quotes(self.line(*opening_line)))?;
+            let opening_line =
+                (0..line_index).rev().find(|opening_line| has_unpaired(quote, self.line(*opening_line)))?;
             return self.unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
         }
         let rest_width = char_count(self.text_from(line_index, column));
@@ -277,13 +312,13 @@ impl<'a> SourceLines<'a> {
         Some(self.mistake_at(line_index, column, char_count(text), message.to_owned(), help))
     }
 
-    /// The innermost bracket that is open at this place: its line, column and sign.
+    /// The innermost bracket that is open at this place: its line, column and character.
     fn enclosing_bracket(&self, line_index: usize, column: usize) -> Option<(usize, usize, char)> {
-        let document_start =
-            (0..line_index).rev().find(|line| self.line(*line).starts_with(DOCUMENT_SEPARATOR)).unwrap_or(0);
+        let document_start = (0..line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
         let mut open_brackets = Vec::new();
         for line in document_start..=line_index {
-            let (mut quote, mut previous_char) = (None, ':');
+            let mut quote = None;
+            let mut previous_char = ':';
             let end = if line == line_index { column } else { usize::MAX };
             let mut follows_space = true;
             for (position, c) in self.line(line).chars().enumerate().take(end) {
@@ -308,10 +343,7 @@ impl<'a> SourceLines<'a> {
     /// A bracket that is not closed, or a comma that is missing in it.
     fn bracket_mistake(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let (bracket_line, bracket_column, opening) = self.enclosing_bracket(line_index, column)?;
-        let missing_comma = |line_index: usize, column: usize, length: usize| {
-            let help = "write `,` between two values".to_owned();
-            Some(self.mistake_at(line_index, column, length, "a comma is missing".to_owned(), help))
-        };
+
         if bracket_line == line_index && column < char_count(self.line(line_index)) {
             if let Some(closing) = self.text_from(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
             {
@@ -325,16 +357,15 @@ impl<'a> SourceLines<'a> {
                 ));
             }
             let word = self.text_before(line_index, column).rsplit([' ', ',', '[', '{']).next().unwrap_or_default();
-            return missing_comma(line_index, column.saturating_sub(char_count(word)), char_count(word));
+            return Some(self.missing_comma(line_index, column.saturating_sub(char_count(word)), char_count(word)));
         }
         let is_in_brackets =
             bracket_line < line_index && indent_width(self.line(line_index)) > indent_width(self.line(bracket_line));
-        let line_above = self
-            .previous_content_line(line_index)
-            .map(|line_above| (line_above, self.text_from(line_above, 0)))
-            .filter(|_| is_in_brackets);
-        if let Some((above_index, text)) = line_above.filter(|(_, text)| !text.ends_with([',', '[', '{', ':'])) {
-            return missing_comma(above_index, char_count(text), 1);
+        if is_in_brackets && let Some(above_index) = self.previous_content_line(line_index) {
+            let text_above = self.text_from(above_index, 0);
+            if !text_above.ends_with([',', '[', '{', ':']) {
+                return Some(self.missing_comma(above_index, char_count(text_above), 1));
+            }
         }
         let expected_closing = if opening == '[' { ']' } else { '}' };
         let message = format!("this `{opening}` is not closed");
@@ -347,10 +378,18 @@ impl<'a> SourceLines<'a> {
         ))
     }
 
-    /// Text behind a closed bracket.
+    fn missing_comma(&self, line_index: usize, column: usize, length: usize) -> SyntaxMistake {
+        let help = "write `,` between two values".to_owned();
+        self.mistake_at(line_index, column, length, "a comma is missing".to_owned(), help)
+    }
+
+    /// Text after a closed bracket.
     fn text_after_bracket(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let before = self.text_before(line_index, column);
-        let value_offset = before.find(": ").or(before.find("- ")).filter(|_| before.ends_with([']', '}']))? + 2;
+        if !before.ends_with([']', '}']) {
+            return None;
+        }
+        let value_offset = before.find(": ").or(before.find("- "))? + 2;
         let column = char_count(&before[..value_offset]);
         let text = self.text_from(line_index, column);
         let message = "a text that begins with a bracket needs quotes".to_owned();
@@ -368,15 +407,18 @@ impl<'a> SourceLines<'a> {
 
     fn list_after_key(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let text = self.text_from(line_index, column);
-        let item = text.strip_prefix("- ").filter(|_| self.line(line_index).contains(": "))?;
+        let item = text.strip_prefix("- ")?;
+        if !self.line(line_index).contains(": ") {
+            return None;
+        }
         let help = format!("write `{text}` in the next line, or `[{item}]` here");
         Some(self.mistake_at(line_index, column, char_count(text), "a list cannot begin behind a key".to_owned(), help))
     }
 
-    /// The slip in this line, or in one of the lines above; `most`: how many lines to look at.
+    /// The mistake in this line or in one of the lines above. At most `max_lines` lines are examined.
     fn mistake_at_or_above(&self, line_index: usize, max_lines: usize) -> Option<SyntaxMistake> {
         let start_line =
-            has_content(self.line(line_index)).then_some(line_index).or_else(|| self.previous_content_line(line_index));
+            if has_content(self.line(line_index)) { Some(line_index) } else { self.previous_content_line(line_index) };
         std::iter::successors(start_line, |line_index| self.previous_content_line(*line_index))
             .take(max_lines)
             .find_map(|line_index| self.mistake_in_line(line_index))
@@ -385,23 +427,21 @@ impl<'a> SourceLines<'a> {
     fn mistake_in_line(&self, line_index: usize) -> Option<SyntaxMistake> {
         let line = self.line(line_index);
         let text = self.text_from(line_index, indent_width(line));
-        let mistake = |message: String, help: String| Some(self.whole_line_mistake(line_index, message, help));
+
         if text == "=======" {
             let help = "keep one of the two sides, and remove the lines that git wrote".to_owned();
-            return mistake("a merge conflict that is not resolved".to_owned(), help);
+            return Some(self.whole_line_mistake(line_index, "a merge conflict that is not resolved", help));
         }
         if text.starts_with("//") {
-            return mistake("`//` does not begin a comment".to_owned(), "write `#`".to_owned());
+            return Some(self.whole_line_mistake(line_index, "`//` does not begin a comment", "write `#`".to_owned()));
         }
         if text.len() > 1 && text.chars().all(|c| c == '-') && line.trim_end() != DOCUMENT_SEPARATOR {
             let help = format!("write `{DOCUMENT_SEPARATOR}` at the beginning of the line");
-            return mistake("this does not separate documents".to_owned(), help);
+            return Some(self.whole_line_mistake(line_index, "this does not separate documents", help));
         }
         if let Some(rest) = line.strip_prefix("--- ").map(str::trim).filter(|rest| !rest.starts_with(['#', '{', '['])) {
-            return mistake(
-                format!("`{DOCUMENT_SEPARATOR}` needs a line of its own"),
-                format!("write `# {rest}` in the next line"),
-            );
+            let message = format!("`{DOCUMENT_SEPARATOR}` needs a line of its own");
+            return Some(self.whole_line_mistake(line_index, message, format!("write `# {rest}` in the next line")));
         }
         if text.starts_with("{%") || text.starts_with("{{") {
             return self.unquoted_indicator(line_index, indent_width(line));
@@ -409,16 +449,22 @@ impl<'a> SourceLines<'a> {
         let is_item = text.starts_with("- ");
         let content = text.strip_prefix("- ").unwrap_or(text).trim_start();
         let has_key = content.contains(": ") || content.ends_with(':');
-        if let Some(item) = content.strip_prefix('-').filter(|item| !has_key && !item.starts_with([' ', '-'])) {
-            return mistake("a space is missing behind `-`".to_owned(), format!("write `- {item}`"));
+        if !has_key
+            && let Some(item) = content.strip_prefix('-')
+            && !item.starts_with([' ', '-'])
+        {
+            let help = format!("write `- {item}`");
+            return Some(self.whole_line_mistake(line_index, "a space is missing behind `-`", help));
         }
         if has_key || content.starts_with(['"', '\'', '[', ']', '{', '}', '-']) {
             return None;
         }
-        let is_key = |key: &str| !key.is_empty() && key.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c));
-        let field = content.split_once(':').filter(|(key, value)| is_key(key) && !value.starts_with("//"));
-        if let Some((key, value)) = field {
-            return mistake(format!("a space is missing behind `{key}:`"), format!("write `{key}: {value}`"));
+        if let Some((key, value)) = content.split_once(':')
+            && is_key(key)
+            && !value.starts_with("//")
+        {
+            let message = format!("a space is missing behind `{key}:`");
+            return Some(self.whole_line_mistake(line_index, message, format!("write `{key}: {value}`")));
         }
         if is_item {
             return None;
@@ -429,7 +475,7 @@ impl<'a> SourceLines<'a> {
             Some((key, value)) => format!("write `{key}: {value}`"),
             None => "write `KEY: VALUE`, or indent a text that goes on deeper than its key".to_owned(),
         };
-        mistake("there is no `:` in this line".to_owned(), help)
+        Some(self.whole_line_mistake(line_index, "there is no `:` in this line", help))
     }
 
     fn wrong_indentation(&self, line_index: usize) -> SyntaxMistake {
@@ -439,7 +485,7 @@ impl<'a> SourceLines<'a> {
             }
             None => "begin it in the first column".to_owned(),
         };
-        self.whole_line_mistake(line_index, "this line is indented differently from its neighbours".to_owned(), help)
+        self.whole_line_mistake(line_index, "this line is indented differently from its neighbours", help)
     }
 }
 
@@ -453,19 +499,35 @@ fn escape_length(text: &[char]) -> Result<usize, usize> {
         Some(c) if "0abtnvfre \"/\\N_LP\t".contains(*c) => return Ok(2),
         Some(_) | None => return Err(2),
     };
-    let hex_value_at = |start: usize| {
-        let hex: String = text.get(start..start + digit_count)?.iter().collect();
-        u32::from_str_radix(&hex, 16).ok()
-    };
     let length = 2 + digit_count;
-    let has_second_escape = || text.get(length..length + 2) == Some(&['\\', 'u']);
-    match hex_value_at(2) {
-        None => Err(2),
-        Some(0xD800..0xDC00) if has_second_escape() && matches!(hex_value_at(length + 2), Some(0xDC00..0xE000)) => {
-            Ok(2 * length)
-        }
-        Some(code) => char::from_u32(code).map_or(Err(length), |_| Ok(length)),
+    let Some(code) = parse_hex(text, 2..length) else { return Err(2) };
+    let is_surrogate_pair = matches!(code, 0xD800..0xDC00)
+        && text.get(length..length + 2) == Some(&['\\', 'u'])
+        && matches!(parse_hex(text, length + 2..2 * length), Some(0xDC00..0xE000));
+    if is_surrogate_pair {
+        return Ok(2 * length);
     }
+    if char::from_u32(code).is_some() { Ok(length) } else { Err(length) }
+}
+
+fn parse_hex(text: &[char], range: Range<usize>) -> Option<u32> {
+    let digits: String = text.get(range)?.iter().collect();
+    u32::from_str_radix(&digits, 16).ok()
+}
+
+/// The names of the anchors that a line defines.
+fn anchors_in(line: &str) -> impl Iterator<Item = &str> {
+    let words = line.split([' ', '\t', ',', '[', ']', '{', '}']);
+    words.filter_map(|word| word.strip_prefix('&')).filter(|name| !name.is_empty())
+}
+
+fn has_unpaired(quote: char, text: &str) -> bool {
+    text.matches(quote).count() % 2 == 1
+}
+
+/// Whether a text looks like the name of a field.
+fn is_key(text: &str) -> bool {
+    !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
 }
 
 /// Whether a line has more than space and a comment.

@@ -8,17 +8,20 @@
 //! following documents. Depth, size, aliases and the number of errors are limited. No recursion is deeper than
 //! [`MAX_DEPTH`].
 //!
-//! Deliberately absent: the meaning of the values (`scalar`, `structure`), and the causes of syntax errors (`slips`).
+//! Deliberately absent: the meaning of the values (`scalar`, `structure`), and the causes of syntax errors
+//! (`syntax_errors`).
 
-use super::scalar::{self, ResolvedScalar};
+use super::scalar::{self, ResolvedScalar, Yaml11Meaning};
 use super::surrogates;
 use super::syntax_errors::{self, SyntaxMistake};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use hafen_model::text;
+use crate::{Purpose, SourceFile};
+use hafen_model::{Kind, Origin, text};
 use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 /// Manifests need a depth of five. A much deeper document is a mistake, or an attempt to overflow the stack of a
 /// recursive function.
@@ -52,9 +55,24 @@ pub struct SourceSpan {
 }
 
 impl SourceSpan {
-    /// The file of this span. `named` is the file that is stored next to the span.
+    /// The first character of a file.
+    pub const FILE_START: Self = Self { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, provenance_id: 0 };
+
+    /// Some columns of one line.
+    pub fn in_line(line: usize, columns: Range<usize>) -> Self {
+        let line = line as u32;
+        Self { line, column: columns.start as u32, end_line: line, end_column: columns.end as u32, ..Self::default() }
+    }
+
+    /// The file of this span, or `default_file` if the span names none.
     pub fn file_or(self, default_file: usize) -> usize {
         (self.file as usize).checked_sub(1).unwrap_or(default_file)
+    }
+
+    /// The path, line and column at which this span begins.
+    pub fn origin(self, files: &[&SourceFile], default_file: usize) -> Origin {
+        let file = files.get(self.file_or(default_file)).map_or(String::new(), |file| file.path.clone());
+        Origin { file, line: self.line, column: self.column }
     }
 }
 
@@ -92,13 +110,18 @@ pub struct YamlDocument {
     pub root: YamlNode,
     /// The document has a finding, so its contents may be wrong.
     pub has_errors: bool,
-    /// A syntax error ended the document early. Missing fields may be behind the error.
+    /// A syntax error ended the document early. Missing fields may follow the error.
     pub is_truncated: bool,
 }
 
 impl YamlScalar {
     pub fn resolve(&self) -> ResolvedScalar {
         if self.is_plain { scalar::resolve(&self.text) } else { ResolvedScalar::Str }
+    }
+
+    /// How YAML 1.1 reads this value, if it has no quotes and YAML 1.2 reads it differently.
+    pub fn yaml11_meaning(&self) -> Option<Yaml11Meaning> {
+        if self.is_plain { scalar::yaml11_meaning(&self.text) } else { None }
     }
 }
 
@@ -139,6 +162,51 @@ impl YamlNode {
         }
     }
 
+    /// The string at this path.
+    pub fn str_at(&self, path: &[&str]) -> Option<&str> {
+        self.get_path(path)?.as_str()
+    }
+
+    /// The entries of a map. Other values have none.
+    pub fn entries(&self) -> &[YamlEntry] {
+        match &self.value {
+            YamlValue::Map(entries) => entries,
+            YamlValue::List(_) | YamlValue::Scalar(_) => &[],
+        }
+    }
+
+    /// The entries of the map at this path, if there is one.
+    pub fn entries_at(&self, path: &[&str]) -> &[YamlEntry] {
+        self.get_path(path).map_or(&[], Self::entries)
+    }
+
+    /// The items of the list at this path, if there is one.
+    pub fn items_at(&self, path: &[&str]) -> &[YamlNode] {
+        match self.get_path(path).map(|node| &node.value) {
+            Some(YamlValue::List(items)) => items,
+            Some(YamlValue::Map(_) | YamlValue::Scalar(_)) | None => &[],
+        }
+    }
+
+    pub fn is_map(&self) -> bool {
+        matches!(self.value, YamlValue::Map(_))
+    }
+
+    /// The `kind` of the document with this root, if it is a known one.
+    pub fn kind(&self) -> Option<Kind> {
+        Kind::from_name(self.str_at(&["kind"])?)
+    }
+
+    /// The `metadata.name` of the document with this root.
+    pub fn name(&self) -> Option<&str> {
+        self.str_at(&["metadata", "name"])
+    }
+
+    /// The place of the name of the document with this root, or of its beginning if it has no name.
+    pub fn name_span(&self) -> SourceSpan {
+        self.get_path(&["metadata", "name"]).unwrap_or(self).head_span()
+    }
+
     /// A short part of the node to point at in messages. For lists and maps it is only their beginning.
     pub fn head_span(&self) -> SourceSpan {
         match &self.value {
@@ -166,12 +234,17 @@ impl YamlNode {
     }
 }
 
+/// Like [`parse`], but discards the findings.
+pub fn parse_ignoring_errors(file: &SourceFile) -> Vec<YamlDocument> {
+    parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[file]))
+}
+
 /// Reads all documents of one file. Empty documents are left out.
 pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlDocument> {
     let Some(text) = decode_text(file, bytes, report) else {
         return Vec::new();
     };
-    // The parser would take the marks for keys or texts and report what follows from that.
+    // The parser would read the markers as keys or texts, and report confusing errors.
     if let Some(span) = conflict_marker_span(&text) {
         let help = "keep one of the two sides, and remove the lines that begin with `<<<<<<<`, `=======` and `>>>>>>>`";
         report.add(Code::Syntax, file, span, "a merge conflict that is not resolved", Some(help.to_owned()));
@@ -179,47 +252,23 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
     }
     let mut documents = Vec::new();
     let masked_text = surrogates::mask_surrogates(&text);
-    let (mut rest, mut line_offset) = (masked_text.as_deref().unwrap_or(&text), 0);
-    let (mut alias_bytes, mut cross_document_aliases) = (0, 0);
+    let mut rest = masked_text.as_deref().unwrap_or(&text);
+    let mut builder = YamlTreeBuilder::new(file, &text, masked_text.is_some());
     for error_count in 1.. {
-        let mut builder = YamlTreeBuilder::new(file, &text, line_offset);
-        builder.masks_surrogates = masked_text.is_some();
-        (builder.alias_bytes, builder.cross_document_aliases) = (alias_bytes, cross_document_aliases);
         let Err(error) = builder.parse_documents(rest, report, &mut documents) else {
             break;
         };
-        (alias_bytes, cross_document_aliases) = (builder.alias_bytes, builder.cross_document_aliases);
         builder.report_syntax_error(&error, report);
         if error_count == MAX_SYNTAX_ERRORS {
-            let span = builder.last_span;
-            report.add(
-                Code::LimitExceeded,
-                file,
-                span,
-                "too many syntax errors; the rest of the file was not read",
-                None,
-            );
+            let message = "too many syntax errors; the rest of the file was not read";
+            report.add(Code::LimitExceeded, file, builder.last_span, message, None);
             break;
         }
-        // A line that begins with `---` always starts a new document, even after an error (YAML 1.2.2, section 9.1.2).
-        let error_line = error.marker().line().max(1) as u32 - 1 + line_offset;
-        let last_read_line = builder.last_span.line.max(1) - 1;
-        let mut line = line_offset;
-        let mut next_document = None;
-        let mut offset = 0;
-        for line_text in rest.split_inclusive('\n') {
-            // An error that is noticed only at such a line is in the document above it.
-            if line >= error_line && line > last_read_line && is_document_start(line_text) {
-                next_document = Some(offset);
-                break;
-            }
-            line += 1;
-            offset += line_text.len();
-        }
-        match next_document {
-            Some(offset) => (rest, line_offset) = (&rest[offset..], line),
-            None => break,
-        }
+        let Some((offset, line_offset)) = builder.next_document_after(&error, rest) else {
+            break;
+        };
+        rest = &rest[offset..];
+        builder = builder.restart_at(line_offset);
     }
     documents
 }
@@ -228,11 +277,11 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
 fn conflict_marker_span(text: &str) -> Option<SourceSpan> {
     let mut lines = (1..).zip(text.lines());
     let (number, line) = lines.find(|(_, line)| CONFLICT_MARKERS.iter().any(|marker| line.starts_with(marker)))?;
-    let end_column = line.chars().count() as u32 + 1;
-    Some(SourceSpan { line: number, column: 1, end_line: number, end_column, ..SourceSpan::default() })
+    Some(SourceSpan::in_line(number, 1..line.chars().count() + 1))
 }
 
-fn is_document_start(line: &str) -> bool {
+/// Whether the line is a `---` between documents, possibly with more text after it.
+pub fn is_document_start(line: &str) -> bool {
     line.strip_prefix("---").is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
 }
 
@@ -250,20 +299,17 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
         return None;
     }
     let Some(text) = text::decode(bytes.to_vec()) else {
-        // Damaged UTF-16 is told at its mark, which is not UTF-8.
+        // Damaged UTF-16 is reported at its byte order mark, which is not UTF-8.
         let valid_len = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
         let span = span_after(&String::from_utf8_lossy(&bytes[..valid_len]));
         report.add(Code::NotText, file, span, "this byte is not UTF-8 text", None);
         return None;
     };
     // The parser stops at a NUL character.
-    let is_forbidden = |c: char| c.is_control() && !matches!(c, '\t' | '\n');
-    if let Some((before, c)) =
-        text.find(is_forbidden).and_then(|offset| Some((&text[..offset], text[offset..].chars().next()?)))
-    {
+    if let Some((offset, c)) = text.char_indices().find(|(_, c)| c.is_control() && !matches!(c, '\t' | '\n')) {
         let message = format!("the control character U+{:04X} is not allowed", c as u32);
-        let help = (c != '\0').then(|| format!("write it in double quotes as \"\\u{:04x}\"", c as u32));
-        report.add(Code::NotText, file, span_after(before), message, help);
+        let help = if c == '\0' { None } else { Some(format!("write it in double quotes as \"\\u{:04x}\"", c as u32)) };
+        report.add(Code::NotText, file, span_after(&text[..offset]), message, help);
         return None;
     }
     Some(text)
@@ -271,9 +317,9 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
 
 /// The place of the character that follows this text.
 fn span_after(before: &str) -> SourceSpan {
-    let line = before.matches('\n').count() as u32 + 1;
-    let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) as u32 + 1;
-    SourceSpan { line, column, end_line: line, end_column: column + 1, ..SourceSpan::default() }
+    let line = before.matches('\n').count() + 1;
+    let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
+    SourceSpan::in_line(line, column..column + 1)
 }
 
 /// A list or map that is not finished yet.
@@ -305,9 +351,9 @@ struct YamlTreeBuilder<'a> {
     /// The number of lines before the text that the parser reads now.
     line_offset: u32,
     stack: Vec<OpenCollection>,
-    /// Those of earlier documents are kept, although no alias may name them.
+    /// The values with anchors, by number. Those of earlier documents are kept, although no alias may name them.
     anchors: BTreeMap<usize, YamlNode>,
-    /// The number from which on anchors belong to the current document.
+    /// The number of the first anchor of the current document.
     first_document_anchor: usize,
     /// What the anchors and aliases of the file have taken so far.
     alias_bytes: usize,
@@ -323,12 +369,12 @@ struct YamlTreeBuilder<'a> {
 }
 
 impl<'a> YamlTreeBuilder<'a> {
-    fn new(file: usize, text: &'a str, line_offset: u32) -> Self {
+    fn new(file: usize, text: &'a str, masks_surrogates: bool) -> Self {
         Self {
             file,
             text,
-            masks_surrogates: false,
-            line_offset,
+            masks_surrogates,
+            line_offset: 0,
             stack: Vec::new(),
             anchors: BTreeMap::new(),
             first_document_anchor: 0,
@@ -340,6 +386,34 @@ impl<'a> YamlTreeBuilder<'a> {
             excess_depth: 0,
             has_repeated_top_key: false,
         }
+    }
+
+    /// A builder for the rest of the file, which begins after so many lines. The limits still count the whole file.
+    fn restart_at(self, line_offset: u32) -> Self {
+        Self {
+            line_offset,
+            alias_bytes: self.alias_bytes,
+            cross_document_aliases: self.cross_document_aliases,
+            ..Self::new(self.file, self.text, self.masks_surrogates)
+        }
+    }
+
+    /// Where to continue after an error in `parsed_text`: the byte offset in that text, and the number of lines of the
+    /// file before it.
+    ///
+    /// A line that begins with `---` always starts a new document, even after an error (YAML 1.2.2, section 9.1.2).
+    fn next_document_after(&self, error: &ScanError, parsed_text: &str) -> Option<(usize, u32)> {
+        let error_line = error.marker().line().max(1) as u32 - 1 + self.line_offset;
+        let last_read_line = self.last_span.line.max(1) - 1;
+        let mut offset = 0;
+        for (line, line_text) in (self.line_offset..).zip(parsed_text.split_inclusive('\n')) {
+            // An error that is noticed only at such a line is in the document above it.
+            if line >= error_line && line > last_read_line && is_document_start(line_text) {
+                return Some((offset, line));
+            }
+            offset += line_text.len();
+        }
+        None
     }
 
     fn parse_documents(
@@ -378,7 +452,7 @@ impl<'a> YamlTreeBuilder<'a> {
         result
     }
 
-    /// Whether anchors and aliases have taken all they may. Then the rest of the file is not read.
+    /// Whether anchors and aliases have used up their memory. Then the rest of the file is not read.
     fn is_over_alias_limit(&self) -> bool {
         self.alias_bytes > MAX_ALIAS_BYTES
     }
@@ -407,13 +481,11 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 
     fn convert_span(&self, parser_span: saphyr_parser::Span) -> SourceSpan {
-        let line = |marker: saphyr_parser::Marker| marker.line() as u32 + self.line_offset;
-        let column = |marker: saphyr_parser::Marker| marker.col() as u32 + 1;
         SourceSpan {
-            line: line(parser_span.start),
-            column: column(parser_span.start),
-            end_line: line(parser_span.end),
-            end_column: column(parser_span.end),
+            line: parser_span.start.line() as u32 + self.line_offset,
+            column: parser_span.start.col() as u32 + 1,
+            end_line: parser_span.end.line() as u32 + self.line_offset,
+            end_column: parser_span.end.col() as u32 + 1,
             file: self.file as u32 + 1,
             provenance_id: 0,
         }
@@ -427,9 +499,10 @@ impl<'a> YamlTreeBuilder<'a> {
                 self.has_errors = false;
             }
             Event::Scalar(text, style, anchor, tag) => {
-                let text = match self.masks_surrogates {
-                    true => surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted),
-                    false => text.into_owned(),
+                let text = if self.masks_surrogates {
+                    surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted)
+                } else {
+                    text.into_owned()
                 };
                 if text.contains('\0') {
                     self.has_errors = true;
@@ -501,20 +574,15 @@ impl<'a> YamlTreeBuilder<'a> {
             self.has_errors = true;
             let help = "write the value out".to_owned();
             report.add(Code::UnsupportedYaml, self.file, self.last_span, "an alias inside its own target", Some(help));
-            self.add_node(
-                YamlNode {
-                    span: self.last_span,
-                    value: YamlValue::Scalar(YamlScalar { text: "~".into(), is_plain: true }),
-                },
-                0,
-                report,
-            );
+            self.add_node(null_node(self.last_span), 0, report);
             return;
         };
         if anchor < self.first_document_anchor {
             // The value is used all the same, so that it does not seem to be missing.
-            (self.has_errors, self.cross_document_aliases) = (true, self.cross_document_aliases + 1);
-            let (line, column) = (self.last_span.line as usize, self.last_span.column as usize - 1);
+            self.has_errors = true;
+            self.cross_document_aliases += 1;
+            let line = self.last_span.line as usize;
+            let column = self.last_span.column as usize - 1;
             // To name the anchor's line, the whole file is searched.
             if self.cross_document_aliases <= MAX_SYNTAX_ERRORS {
                 match syntax_errors::diagnose_alias(self.text, line, column) {
@@ -523,12 +591,10 @@ impl<'a> YamlTreeBuilder<'a> {
                 }
             }
         }
-        let (size, depth) = (target.estimated_bytes(), nesting_depth(target));
+        let size = target.estimated_bytes();
+        let depth = nesting_depth(target);
         // The depth of the alias's target counts too.
-        let mut node = YamlNode {
-            span: self.last_span,
-            value: YamlValue::Scalar(YamlScalar { text: "~".into(), is_plain: true }),
-        };
+        let mut node = null_node(self.last_span);
         if depth + self.stack.len() > MAX_DEPTH {
             self.has_errors = true;
             report.add(Code::LimitExceeded, self.file, self.last_span, "an alias makes this document too deep", None);
@@ -615,18 +681,17 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 
     fn report_syntax_error(&self, error: &ScanError, report: &mut FindingReport) {
-        let (line, column) = (error.marker().line().max(1) + self.line_offset as usize, error.marker().col());
+        let line = error.marker().line().max(1) + self.line_offset as usize;
+        let column = error.marker().col();
         if let Some(mistake) = syntax_errors::diagnose(self.text, error.info(), line, column) {
             return self.report_mistake(mistake, report);
         }
-        let (line, column) = (line as u32, column as u32 + 1);
-        let span = SourceSpan { line, column, end_line: line, end_column: column + 1, ..SourceSpan::default() };
+        let span = SourceSpan::in_line(line, column + 1..column + 2);
         report.add(Code::Syntax, self.file, span, format!("this is not YAML: {}", error.info()), None);
     }
 
     fn report_mistake(&self, mistake: SyntaxMistake, report: &mut FindingReport) {
-        let (line, column, end_column) = (mistake.line as u32, mistake.column as u32, mistake.end_column as u32);
-        let span = SourceSpan { line, column, end_line: line, end_column, ..SourceSpan::default() };
+        let span = SourceSpan::in_line(mistake.line, mistake.column..mistake.end_column);
         let code = if mistake.is_tab { Code::TabCharacter } else { Code::Syntax };
         report.add(code, self.file, span, mistake.message, Some(mistake.help));
     }
@@ -638,4 +703,9 @@ fn nesting_depth(node: &YamlNode) -> usize {
         YamlValue::List(items) => items.iter().map(nesting_depth).max().unwrap_or(0),
         YamlValue::Map(entries) => entries.iter().map(|entry| nesting_depth(&entry.value)).max().unwrap_or(0),
     }
+}
+
+/// The placeholder for an alias that cannot be expanded.
+fn null_node(span: SourceSpan) -> YamlNode {
+    YamlNode { span, value: YamlValue::Scalar(YamlScalar { text: "~".into(), is_plain: true }) }
 }

@@ -3,17 +3,16 @@
 //! Input → output: the fencing levels of all nodes and the metadata of the agents → findings: two nodes whose devices
 //! switch the same machine, and devices that report "off" for nodes that they do not know.
 //!
-//! Deliberately absent: which spellings mean the same device (`model::fabric`), and machines that have several host
-//! names.
+//! Deliberately absent: which spellings mean the same device (`model::spec::power_control`), and machines that have
+//! several host names.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::schema::raw::{RawFencingDevice, RawSecret};
+use crate::resolve::resolve_device;
+use crate::schema::raw::RawFencingDevice;
 use crate::yaml::tree::SourceSpan;
-use hafen_model::{
-    AgentCatalogue, AgentMetadata, DeviceId, FencingDevice, NodeId, SecretRef, non_power_fencing_method,
-};
+use hafen_model::{AgentCatalogue, DeviceId, FencingDevice, NodeId, SecretRef, non_power_fencing_method};
 use std::collections::BTreeMap;
 
 /// A test agent that switches no machine.
@@ -46,13 +45,13 @@ pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut Findi
             }
         }
     }
-    let is_single_machine = |device: &FencingDevice| match catalogue.metadata.get(&device.agent) {
-        Some(metadata) => controls_one_machine(&device.agent, metadata),
-        None => device.controls_one_machine(),
-    };
-    for (use_index, other_index) in FencingDevice::find_conflicts(&uses, is_single_machine) {
-        let ((node, name, device), (other_node, other_name, _)) = (uses[use_index], uses[other_index]);
-        let ((doc, span), (other_doc, other_span)) = (use_locations[use_index], use_locations[other_index]);
+
+    for (use_index, other_index) in FencingDevice::find_conflicts(&uses, |device| is_single_machine(device, catalogue))
+    {
+        let (node, name, device) = uses[use_index];
+        let (other_node, other_name, _) = uses[other_index];
+        let (doc, span) = use_locations[use_index];
+        let (other_doc, other_span) = use_locations[other_index];
         let location = report.format_location(other_doc.file, other_span);
         let message = if name == other_name {
             format!("`{name}` switches one machine for `{node}` and for `{other_node}` ({location})")
@@ -61,12 +60,12 @@ pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut Findi
                 "`{name}` of `{node}` switches the machine that `{other_name}` switches for `{other_node}` ({location})"
             )
         };
-        let help = match name == other_name {
-            true if is_single_machine(device) => {
-                format!("`{}` knows one machine: give `{node}` a device of its own", device.agent)
-            }
-            true => format!("say what the device calls each of them in `targets`, as in `{node}: …`, and nowhere else"),
-            false => format!("correct the address or plug of `{name}` or `{other_name}`: one was copied"),
+        let help = if name != other_name {
+            format!("correct the address or plug of `{name}` or `{other_name}`: one was copied")
+        } else if is_single_machine(device, catalogue) {
+            format!("`{}` knows one machine: give `{node}` a device of its own", device.agent)
+        } else {
+            format!("say what the device calls each of them in `targets`, as in `{node}: …`, and nowhere else")
         };
         report.add(Code::SharedMachine, doc.file, span, message, Some(help));
     }
@@ -76,48 +75,39 @@ fn check_missing_as_off(doc: &Doc, device: &FencingDevice, report: &mut FindingR
     if !device.reports_missing_as_off() {
         return;
     }
-    let is_missing_as_off = |name: &&String| name.replace('-', "_") == "missing_as_off";
-    let section = if device.params.keys().any(|name| is_missing_as_off(&name)) { "params" } else { "secrets" };
-    let name = device
-        .params
-        .keys()
-        .chain(device.secrets.keys())
-        .find(is_missing_as_off)
-        .map_or("missing_as_off", String::as_str);
+    let params = device.params.keys().map(|name| ("params", name));
+    let secrets = device.secrets.keys().map(|name| ("secrets", name));
+    let Some((section, name)) = params.chain(secrets).find(|(_, name)| name.replace('-', "_") == "missing_as_off")
+    else {
+        return;
+    };
     let message =
         format!("with `{name}` the device reports `off` for a node that it does not know, although the node may run");
     let span = doc.key_span(&[section, name]);
     report.add(Code::MissingIsOff, doc.file, span, message, Some("remove the line".into()));
 }
 
-/// Whether the agent controls only one machine, judged by its metadata: it has no parameter for a plug, or that
-/// parameter can only be an address.
-fn controls_one_machine(agent: &str, metadata: &AgentMetadata) -> bool {
-    let has_parameter = |name: &str| metadata.parameters.contains_key(name);
-    let takes_plug = ["plug", "port", "nodename"].into_iter().any(has_parameter);
-    !takes_plug || (has_parameter("port_as_ip") && !MULTI_PLUG_AGENTS.contains(&agent))
+/// Whether a device controls only one machine. If the agent's metadata is known, that is so if it has no parameter for
+/// a plug, or if that parameter can only be an address.
+fn is_single_machine(device: &FencingDevice, catalogue: &AgentCatalogue) -> bool {
+    let Some(metadata) = catalogue.metadata.get(&device.agent) else {
+        return device.controls_one_machine();
+    };
+    let takes_plug = ["plug", "port", "nodename"].into_iter().any(|name| metadata.parameters.contains_key(name));
+    let plug_is_address =
+        metadata.parameters.contains_key("port_as_ip") && !MULTI_PLUG_AGENTS.contains(&device.agent.as_str());
+    !takes_plug || plug_is_address
 }
 
 /// The device as it is in the spec. For secrets, only the reference to a file is filled in.
 fn to_device(raw: &RawFencingDevice) -> FencingDevice {
-    let to_string_pair = |(name, value): (&String, &crate::schema::raw::RawString)| (name.clone(), value.0.clone());
-    let secret = |(name, secret): (&String, &RawSecret)| {
+    let mut device = resolve_device(raw);
+    for (name, secret) in raw.secrets.iter().flatten() {
         let sops_reference = secret.sops.as_ref().map(|sops| format!("{} {}", sops.file, sops.key));
         let file = secret.file.clone().or(sops_reference).or(secret.age.clone()).unwrap_or_default();
-        (name.clone(), SecretRef::File { file })
-    };
-    FencingDevice {
-        params: raw.params.iter().flatten().map(to_string_pair).collect(),
-        secrets: raw.secrets.iter().flatten().map(secret).collect(),
-        targets: raw
-            .targets
-            .iter()
-            .flatten()
-            .map(to_string_pair)
-            .map(|(node, plug)| (NodeId::new(node), plug))
-            .collect(),
-        ..FencingDevice::new(raw.agent.as_str())
+        device.secrets.insert(name.clone(), SecretRef::File { file });
     }
+    device
 }
 
 #[cfg(test)]
@@ -133,10 +123,10 @@ mod tests {
         let names = names.lines().filter(|line| line.starts_with("fence_")).filter_map(|line| line.split(';').next());
         let names = names.map(str::to_owned).collect();
         let catalogue = agent_snapshot::complete(AgentCatalogue::default(), &names);
-        for (agent, metadata) in &catalogue.metadata {
+        for agent in catalogue.metadata.keys() {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
             let device = to_device(&raw);
-            let by_metadata = controls_one_machine(agent, metadata);
+            let by_metadata = is_single_machine(&device, &catalogue);
             if non_power_fencing_method(agent, [].iter()).is_none()
                 && ![DUMMY_AGENT, "fence_rcd_serial"].contains(&&**agent)
             {

@@ -8,6 +8,7 @@ pub mod redfish;
 
 use super::eligibility::NodeEligibility;
 use super::nodes::check_not_zero;
+use super::secret_refs::check_params_are_not_secrets;
 use crate::document::{Doc, DocumentTree};
 use crate::findings::Code;
 use crate::findings::FindingReport;
@@ -15,7 +16,7 @@ use crate::resolve::topology::ResourceTopology;
 use crate::resolve::{SettingsChain, lease_timing};
 use crate::schema::raw::{RawFencingDevice, RawNode};
 use hafen_model::watchdog::{MIN_WATCHDOG_VOTERS, WATCHDOG_AGENT};
-use hafen_model::{AgentMetadata, FencingPolicy, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
+use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power_fencing_method};
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
@@ -66,13 +67,7 @@ fn check_device(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
         let help = "use a device that switches the node off, such as a PDU or a BMC".to_owned();
         report.add(Code::FabricFencing, doc.file, doc.span(&["agent"]), message, Some(help));
     }
-    for key in raw.params.iter().flat_map(BTreeMap::keys) {
-        let span = || doc.key_span(&["params", key]);
-        if raw.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(key)) {
-            let message = format!("`{key}` is in `params` and in `secrets`");
-            report.add(Code::ContradictingFields, doc.file, span(), message, Some("keep the secret".into()));
-        }
-    }
+    check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
 }
 
 /// Says what the agent does instead of cutting power. None: it cuts power.
@@ -109,11 +104,11 @@ fn check_unused_devices(tree: &DocumentTree, report: &mut FindingReport) {
 /// The delay counts towards the time of the fencing attempt. If it is as long as the attempt, no time is left to switch
 /// the node off.
 fn check_delays(tree: &DocumentTree, report: &mut FindingReport) {
-    let fencing = tree.clusters().next().and_then(|(_, cluster)| cluster.fencing.as_ref());
-    let timeout = fencing.and_then(|fencing| fencing.timeout).map_or(FencingPolicy::DEFAULT.timeout, |time| time.0);
+    let timeout = tree.fencing_timeout();
     for (doc, raw) in tree.devices() {
         if let Some(delay) = raw.delay.map(|time| time.0).filter(|delay| *delay >= timeout) {
-            let (delay, timeout) = (duration::format(delay), duration::format(timeout));
+            let delay = duration::format(delay);
+            let timeout = duration::format(timeout);
             let message = format!("the delay of {delay} uses up the whole attempt (`fencing.timeout: {timeout}`)");
             let help = "shorten the delay, or give the Cluster a longer `fencing.timeout`".to_owned();
             report.add(Code::FencingDelayTooLong, doc.file, doc.span(&["delay"]), message, Some(help));
@@ -148,12 +143,13 @@ fn check_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool {
 /// Reports nodes that cannot be proven off although they may run a resource that another node would have to take over.
 fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     let eligibility = NodeEligibility::from_tree(tree);
-    // Skip remote nodes: a guest is fenced through its container, and no resource runs on other remote nodes yet.
-    let is_remote = |index: usize| eligibility.nodes[index].1.role == Some(NodeRole::Remote);
-    let has_no_levels =
-        |index: usize| !is_remote(index) && eligibility.nodes[index].1.fencing.as_ref().is_none_or(Vec::is_empty);
-    let mut unfenced_nodes: BTreeSet<usize> =
-        (0..eligibility.nodes.len()).filter(|index| has_no_levels(*index)).collect();
+    let mut unfenced_nodes = BTreeSet::new();
+    for (index, (_, node)) in eligibility.nodes.iter().enumerate() {
+        // Skip remote nodes: a guest is fenced through its container, and no resource runs on other remote nodes yet.
+        if node.role() != NodeRole::Remote && node.fencing.as_ref().is_none_or(Vec::is_empty) {
+            unfenced_nodes.insert(index);
+        }
+    }
     for (resource, _) in tree.resources() {
         if unfenced_nodes.is_empty() {
             break;
@@ -162,7 +158,10 @@ fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report
         if nodes.len() < 2 || !is_exclusive(topology, &resource.name, nodes.len()) {
             continue;
         }
-        for index in nodes.iter().filter(|index| unfenced_nodes.remove(index)) {
+        for index in &nodes {
+            if !unfenced_nodes.remove(index) {
+                continue;
+            }
             let doc = eligibility.nodes[*index].0;
             let message = format!(
                 "the node `{}` cannot be fenced, but may run `{}`, which {} nodes share",
@@ -181,10 +180,9 @@ fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report
 fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     let watchdogs: BTreeSet<&str> =
         tree.devices().filter(|(_, raw)| raw.agent == WATCHDOG_AGENT).map(|(doc, _)| doc.name.as_str()).collect();
-    let has_watchdog =
-        |node: &RawNode| node.fencing.iter().flatten().flatten().any(|name| watchdogs.contains(name.0.as_str()));
-    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| has_watchdog(node)) else { return };
-    let voter_count = tree.nodes().filter(|(_, node)| node.role.unwrap_or(NodeRole::Voter).votes()).count();
+
+    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| uses_any_device(node, &watchdogs)) else { return };
+    let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
     check_lease_timing(tree, watchdog_node, report);
     if voter_count < MIN_WATCHDOG_VOTERS {
         let message = format!(
@@ -193,11 +191,7 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
         let help = "add voters or a witness, up to three".to_owned();
         report.add(Code::WatchdogVoters, watchdog_node.file, watchdog_node.span(&["fencing"]), message, Some(help));
     }
-    let default_quorum_loss = tree
-        .clusters()
-        .next()
-        .and_then(|(_, default_quorum_loss)| default_quorum_loss.quorum_loss)
-        .unwrap_or(QuorumLoss::Stop);
+    let default_quorum_loss = tree.cluster().and_then(|cluster| cluster.quorum_loss).unwrap_or(QuorumLoss::Stop);
     let eligibility = NodeEligibility::from_tree(tree);
     for (doc, resource) in tree.resources() {
         let quorum_loss = SettingsChain::for_resource(tree, topology, &doc.name, resource)
@@ -207,7 +201,7 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             continue;
         }
         let nodes = eligibility.eligible_nodes(topology, &doc.name);
-        if let Some(index) = nodes.into_iter().find(|index| has_watchdog(eligibility.nodes[*index].1)) {
+        if let Some(index) = nodes.into_iter().find(|index| uses_any_device(eligibility.nodes[*index].1, &watchdogs)) {
             let node = &eligibility.nodes[index].0.name;
             let message =
                 format!("`quorumLoss: {quorum_loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
@@ -215,6 +209,10 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             report.add(Code::WatchdogQuorumLoss, doc.file, doc.span(&["quorumLoss"]), message, Some(help));
         }
     }
+}
+
+fn uses_any_device(node: &RawNode, devices: &BTreeSet<&str>) -> bool {
+    node.fencing.iter().flatten().flatten().any(|name| devices.contains(name.0.as_str()))
 }
 
 /// Checks that a node is certainly off when its lease ends.

@@ -4,10 +4,8 @@
 //! could check against.
 
 use crate::document::Doc;
-use crate::findings::Code;
-use crate::findings::FindingReport;
-use crate::schema::raw::RawFencingDevice;
-use hafen_model::text::suggest;
+use crate::findings::{Code, FindingReport, did_you_mean};
+use crate::schema::raw::{RawFencingDevice, has_key};
 use std::collections::BTreeMap;
 
 const AGENT: &str = "redfish";
@@ -32,7 +30,7 @@ fn param<'a>(raw: &'a RawFencingDevice, name: &str) -> Option<&'a str> {
 }
 
 fn is_set(raw: &RawFencingDevice, name: &str) -> bool {
-    param(raw, name).is_some() || raw.secrets.as_ref().is_some_and(|secrets| secrets.contains_key(name))
+    has_key(&raw.params, name) || has_key(&raw.secrets, name)
 }
 
 fn missing_param_help(name: &str, doc: &Doc) -> String {
@@ -52,10 +50,8 @@ fn check_unknown_params(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingR
     let secrets = raw.secrets.iter().flat_map(BTreeMap::keys).map(|key| ("secrets", key));
     for (section, key) in params.chain(secrets).filter(|(_, key)| !PARAMETERS.contains(&key.as_str())) {
         let message = format!("`{AGENT}` has no parameter `{key}`");
-        let help = match suggest::closest_match(key, PARAMETERS) {
-            Some(nearest) => format!("did you mean `{nearest}`?"),
-            None => format!("its parameters are {}", PARAMETERS.join(", ")),
-        };
+        let help =
+            did_you_mean(key, PARAMETERS).unwrap_or_else(|| format!("its parameters are {}", PARAMETERS.join(", ")));
         report.add(Code::UnknownParameter, doc.file, doc.key_span(&[section, key]), message, Some(help));
     }
 }
@@ -88,11 +84,8 @@ fn check_address(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) 
         }
         (Some(_) | None, _) => {}
     }
-    for name in ["ipport"] {
-        if param(raw, name).is_some_and(|port| port.parse::<u16>().is_err()) {
-            let message = format!("`{name}` is no port");
-            report.add(Code::UnknownValue, doc.file, doc.span(&["params", name]), message, None);
-        }
+    if param(raw, "ipport").is_some_and(|port| port.parse::<u16>().is_err()) {
+        report.add(Code::UnknownValue, doc.file, doc.span(&["params", "ipport"]), "`ipport` is no port", None);
     }
 }
 
