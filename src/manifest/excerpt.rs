@@ -1,7 +1,8 @@
 //! One document of a file, to be edited as text or value by value. All bytes that were not edited stay.
 
 use super::SourceFile;
-use super::yaml::tree::{self, YamlNode, YamlValue};
+use super::yaml::parser;
+use super::yaml::tree::{YamlNode, YamlValue};
 use std::ops::Range;
 
 /// One document, with the text of its file before and after it.
@@ -74,7 +75,7 @@ impl<'a> DocumentExcerpt<'a> {
     /// The values that can be edited, in the order of the text.
     pub fn fields(&self) -> Vec<EditableField> {
         let file = SourceFile { path: String::new(), bytes: self.text.into() };
-        let documents = tree::parse_ignoring_errors(&file);
+        let documents = parser::parse_ignoring_errors(&file);
         let line_starts: Vec<usize> =
             [0].into_iter().chain(self.text.match_indices('\n').map(|(offset, _)| offset + 1)).collect();
         let mut stack: Vec<(String, &YamlNode)> =

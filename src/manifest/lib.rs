@@ -258,7 +258,7 @@ fn parse_files(files: &[&SourceFile], report: &mut FindingReport) -> Vec<(usize,
         let file_documents = if sops::is_sops_file(file) {
             sops_manifest::parse_encrypted_manifest(file_index, file, report)
         } else {
-            yaml::tree::parse(file_index, &file.bytes, report)
+            yaml::parser::parse(file_index, &file.bytes, report)
         };
         documents.extend(file_documents.into_iter().map(|document| (file_index, document)));
     }

@@ -10,8 +10,9 @@
 
 use super::SourceFile;
 use super::yaml::json;
+use super::yaml::parser;
 use super::yaml::scalar::ResolvedScalar;
-use super::yaml::tree::{self, SourceSpan, YamlNode, YamlValue};
+use super::yaml::tree::{SourceSpan, YamlNode, YamlValue};
 use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 
 /// The largest SOPS file. The spec contains the whole file for each value that is used, so that a node can check the
@@ -115,7 +116,7 @@ fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {
             .map_err(|error| SopsError::InvalidJson { parser_message: error.to_string() });
     }
     // Discard findings about the YAML: SOPS leaves some values in clear text, and their style does not matter.
-    let mut documents = tree::parse_ignoring_errors(file);
+    let mut documents = parser::parse_ignoring_errors(file);
     if documents.len() > 1 {
         return Err(SopsError::SeveralDocuments);
     }

@@ -6,7 +6,8 @@
 use crate::SourceFile;
 use crate::findings::{Code, FindingReport};
 use crate::sops::ENCRYPTED_PREFIX;
-use crate::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
+use crate::yaml::parser;
+use crate::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
 
 pub(super) fn parse_encrypted_manifest(
     file_index: usize,
@@ -14,12 +15,12 @@ pub(super) fn parse_encrypted_manifest(
     report: &mut FindingReport,
 ) -> Vec<YamlDocument> {
     // The style of a file of values does not matter, so its findings are dropped.
-    let unchecked_documents = tree::parse_ignoring_errors(file);
+    let unchecked_documents = parser::parse_ignoring_errors(file);
     if !unchecked_documents.iter().any(|document| is_manifest(&document.root)) {
         return Vec::new();
     }
     let file_name = file.path.rsplit('/').next().unwrap_or_default();
-    let mut documents = tree::parse(file_index, &file.bytes, report);
+    let mut documents = parser::parse(file_index, &file.bytes, report);
     documents.retain_mut(|document| {
         if let YamlValue::Map(entries) = &mut document.root.value {
             entries.retain(|entry| entry.key.text != "sops");

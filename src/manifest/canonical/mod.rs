@@ -13,7 +13,8 @@
 //! ([`FormatFileError::WouldChangeContent`]).
 
 use super::findings::FindingReport;
-use super::yaml::tree::{self, SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue, is_document_start};
+use super::yaml::parser::{self, is_document_start};
+use super::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue};
 use super::{Purpose, SourceFile};
 use hafen_model::{Diagnostic, Severity};
 
@@ -54,7 +55,7 @@ pub fn format_file(file: &SourceFile) -> Result<String, FormatFileError> {
 fn parse_documents(file: &SourceFile) -> Result<Vec<YamlDocument>, Vec<Diagnostic>> {
     let files = [file];
     let mut report = FindingReport::new(Purpose::Run, &files);
-    let documents = tree::parse(0, &file.bytes, &mut report);
+    let documents = parser::parse(0, &file.bytes, &mut report);
     let diagnostics = report.finish().0;
     if diagnostics.iter().any(|diagnostic| diagnostic.severity == Severity::Error) {
         Err(diagnostics)

@@ -13,7 +13,8 @@ use super::OverlayDocument;
 use crate::SourceFile;
 use crate::findings::Code;
 use crate::findings::FindingReport;
-use crate::yaml::tree::{self, SourceSpan, YamlDocument, YamlNode};
+use crate::yaml::parser;
+use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
 use hafen_model::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -88,7 +89,7 @@ fn overlays_in(file: &SourceFile) -> Vec<YamlNode> {
     if !file.text().is_some_and(|text| text.contains("Overlay")) {
         return Vec::new();
     }
-    tree::parse_ignoring_errors(file).into_iter().map(|document| document.root).filter(is_overlay).collect()
+    parser::parse_ignoring_errors(file).into_iter().map(|document| document.root).filter(is_overlay).collect()
 }
 
 /// The folders that the overlays in a file use as bases.

@@ -1,6 +1,7 @@
 //! Reads YAML and JSON as trees that record the place of every value.
 
 pub mod json;
+pub mod parser;
 pub mod scalar;
 mod surrogates;
 mod syntax_errors;

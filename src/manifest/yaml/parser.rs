@@ -1,0 +1,528 @@
+//! Reads YAML as a tree that records the place of every value.
+//!
+//! Input → output: one file → its documents. Each is a [`YamlNode`] whose keys and values have their [`SourceSpan`]s.
+//! Findings about syntax go to the [`FindingReport`].
+//!
+//! Invariants: a document with a finding is marked as broken, but its readable part is kept, so that other documents
+//! can still refer to its name. After an error, reading continues at the next `---`, so one error does not hide the
+//! following documents. Depth, size, aliases and the number of errors are limited. No recursion is deeper than
+//! [`MAX_DEPTH`].
+//!
+//! Deliberately absent: the meaning of the values (`scalar`, `structure`), and the causes of syntax errors
+//! (`syntax_errors`).
+
+use super::scalar::ResolvedScalar;
+use super::surrogates;
+use super::syntax_errors::{self, SyntaxMistake};
+use super::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScalar, YamlValue};
+use crate::findings::{Code, FindingReport};
+use crate::{Purpose, SourceFile};
+use hafen_model::text;
+use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+
+/// Manifests need a depth of five. A much deeper document is a mistake, or an attempt to overflow the stack of a
+/// recursive function.
+pub const MAX_DEPTH: usize = 32;
+/// The largest file.
+pub const MAX_FILE_BYTES: usize = hafen_model::git::files::MAX_FILE_BYTES as usize;
+/// How lines begin that git writes into a file with a conflict. `=======` is left out, since a text may have it.
+const CONFLICT_MARKERS: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
+/// The most memory that anchors and aliases may take in one file. Without a limit, a few lines could become gigabytes.
+const MAX_ALIAS_BYTES: usize = 16 << 20;
+/// What a single value takes besides its text.
+const VALUE_OVERHEAD_BYTES: usize = 64;
+/// The most keys in one map. They are searched one after the other. Agents have at most about a hundred parameters.
+const MAX_KEYS: usize = 2_000;
+/// After this many syntax errors in one file, further errors do not help the user. The limit also bounds how often the
+/// parser restarts.
+const MAX_SYNTAX_ERRORS: usize = 20;
+
+/// Like [`parse`], but discards the findings.
+pub fn parse_ignoring_errors(file: &SourceFile) -> Vec<YamlDocument> {
+    parse(0, &file.bytes, &mut FindingReport::new(Purpose::Plan, &[file]))
+}
+
+/// Reads all documents of one file. Empty documents are left out.
+pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlDocument> {
+    let Some(text) = decode_text(file, bytes, report) else {
+        return Vec::new();
+    };
+    // The parser would read the markers as keys or texts, and report confusing errors.
+    if let Some(span) = conflict_marker_span(&text) {
+        let help = "keep one of the two sides, and remove the lines that begin with `<<<<<<<`, `=======` and `>>>>>>>`";
+        report.add(Code::Syntax, file, span, "a merge conflict that is not resolved", Some(help.to_owned()));
+        return Vec::new();
+    }
+    let mut documents = Vec::new();
+    let masked_text = surrogates::mask_surrogates(&text);
+    let mut rest = masked_text.as_deref().unwrap_or(&text);
+    let mut builder = YamlTreeBuilder::new(file, &text, masked_text.is_some());
+    for error_count in 1.. {
+        let Err(error) = builder.parse_documents(rest, report, &mut documents) else {
+            break;
+        };
+        builder.report_syntax_error(&error, report);
+        if error_count == MAX_SYNTAX_ERRORS {
+            let message = "too many syntax errors; the rest of the file was not read";
+            report.add(Code::LimitExceeded, file, builder.last_span, message, None);
+            break;
+        }
+        let Some((offset, line_offset)) = builder.next_document_after(&error, rest) else {
+            break;
+        };
+        rest = &rest[offset..];
+        builder = builder.restart_at(line_offset);
+    }
+    documents
+}
+
+/// The first line that git wrote about a conflict.
+fn conflict_marker_span(text: &str) -> Option<SourceSpan> {
+    let mut lines = (1..).zip(text.lines());
+    let (number, line) = lines.find(|(_, line)| CONFLICT_MARKERS.iter().any(|marker| line.starts_with(marker)))?;
+    Some(SourceSpan::in_line(number, 1..line.chars().count() + 1))
+}
+
+/// Whether the line is a `---` between documents, possibly with more text after it.
+pub fn is_document_start(line: &str) -> bool {
+    line.strip_prefix("---").is_some_and(|rest| rest.is_empty() || rest.starts_with([' ', '\t', '\r', '\n']))
+}
+
+/// Returns the file as text if it is text, has no control characters and is not too large.
+fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<String> {
+    if bytes.len() > MAX_FILE_BYTES {
+        let message = format!("the file has {} bytes; the limit is {MAX_FILE_BYTES}", bytes.len());
+        report.add(
+            Code::LimitExceeded,
+            file,
+            SourceSpan::default(),
+            message,
+            Some("split it into several files".into()),
+        );
+        return None;
+    }
+    let Some(text) = text::decode(bytes.to_vec()) else {
+        // Damaged UTF-16 is reported at its byte order mark, which is not UTF-8.
+        let valid_len = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
+        let span = span_after(&String::from_utf8_lossy(&bytes[..valid_len]));
+        report.add(Code::NotText, file, span, "this byte is not UTF-8 text", None);
+        return None;
+    };
+    // The parser stops at a NUL character.
+    if let Some((offset, c)) = text.char_indices().find(|(_, c)| c.is_control() && !matches!(c, '\t' | '\n')) {
+        let message = format!("the control character U+{:04X} is not allowed", c as u32);
+        let help = if c == '\0' { None } else { Some(format!("write it in double quotes as \"\\u{:04x}\"", c as u32)) };
+        report.add(Code::NotText, file, span_after(&text[..offset]), message, help);
+        return None;
+    }
+    Some(text)
+}
+
+/// The place of the character that follows this text.
+fn span_after(before: &str) -> SourceSpan {
+    let line = before.matches('\n').count() + 1;
+    let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
+    SourceSpan::in_line(line, column..column + 1)
+}
+
+/// A list or map that is not finished yet.
+struct OpenCollection {
+    start: SourceSpan,
+    anchor: usize,
+    /// This list or map is used as a key, which is not allowed.
+    is_key: bool,
+    content: CollectionContent,
+}
+enum CollectionContent {
+    List(Vec<YamlNode>),
+    Map { entries: Vec<YamlEntry>, key_lines: BTreeMap<String, u32>, key: Option<PendingKey> },
+}
+
+/// A key whose value has not been read yet.
+enum PendingKey {
+    Accepted(YamlScalar, SourceSpan),
+    /// The key was refused. Its value is dropped too.
+    Refused,
+}
+
+struct YamlTreeBuilder<'a> {
+    file: usize,
+    /// The whole file.
+    text: &'a str,
+    /// The parser reads a text in which pairs of escapes are hidden.
+    masks_surrogates: bool,
+    /// The number of lines before the text that the parser reads now.
+    line_offset: u32,
+    stack: Vec<OpenCollection>,
+    /// The values with anchors, by number. Those of earlier documents are kept, although no alias may name them.
+    anchors: BTreeMap<usize, YamlNode>,
+    /// The number of the first anchor of the current document.
+    first_document_anchor: usize,
+    /// What the anchors and aliases of the file have taken so far.
+    alias_bytes: usize,
+    /// How many aliases of the file name an anchor of another document.
+    cross_document_aliases: usize,
+    has_errors: bool,
+    root: Option<YamlNode>,
+    last_span: SourceSpan,
+    /// How many levels the current node is deeper than [`MAX_DEPTH`].
+    excess_depth: usize,
+    /// A key at the top level of the document was repeated.
+    has_repeated_top_key: bool,
+}
+
+impl<'a> YamlTreeBuilder<'a> {
+    fn new(file: usize, text: &'a str, masks_surrogates: bool) -> Self {
+        Self {
+            file,
+            text,
+            masks_surrogates,
+            line_offset: 0,
+            stack: Vec::new(),
+            anchors: BTreeMap::new(),
+            first_document_anchor: 0,
+            alias_bytes: 0,
+            cross_document_aliases: 0,
+            has_errors: false,
+            root: None,
+            last_span: SourceSpan::default(),
+            excess_depth: 0,
+            has_repeated_top_key: false,
+        }
+    }
+
+    /// A builder for the rest of the file, which begins after so many lines. The limits still count the whole file.
+    fn restart_at(self, line_offset: u32) -> Self {
+        Self {
+            line_offset,
+            alias_bytes: self.alias_bytes,
+            cross_document_aliases: self.cross_document_aliases,
+            ..Self::new(self.file, self.text, self.masks_surrogates)
+        }
+    }
+
+    /// Where to continue after an error in `parsed_text`: the byte offset in that text, and the number of lines of the
+    /// file before it.
+    ///
+    /// A line that begins with `---` always starts a new document, even after an error (YAML 1.2.2, section 9.1.2).
+    fn next_document_after(&self, error: &ScanError, parsed_text: &str) -> Option<(usize, u32)> {
+        let error_line = error.marker().line().max(1) as u32 - 1 + self.line_offset;
+        let last_read_line = self.last_span.line.max(1) - 1;
+        let mut offset = 0;
+        for (line, line_text) in (self.line_offset..).zip(parsed_text.split_inclusive('\n')) {
+            // An error that is noticed only at such a line is in the document above it.
+            if line >= error_line && line > last_read_line && is_document_start(line_text) {
+                return Some((offset, line));
+            }
+            offset += line_text.len();
+        }
+        None
+    }
+
+    fn parse_documents(
+        &mut self,
+        text: &str,
+        report: &mut FindingReport,
+        documents: &mut Vec<YamlDocument>,
+    ) -> Result<(), ScanError> {
+        let mut parser = Parser::new_from_str(text);
+        let result = loop {
+            if self.is_over_alias_limit() {
+                break Ok(());
+            }
+            match parser.next_event() {
+                None => break Ok(()),
+                Some(Err(error)) => break Err(error),
+                Some(Ok((event, span))) => {
+                    self.last_span = self.convert_span(span);
+                    self.handle_event(event, report);
+                }
+            }
+            if self.stack.is_empty() && self.root.is_some() {
+                // The document is complete. Keep it now: if the rest of the file has a syntax error, its name is still
+                // known.
+                self.finish_document(false, documents);
+            }
+        };
+        if result.is_err() || self.is_over_alias_limit() {
+            self.has_errors = true;
+            while let Some(collection) = self.stack.pop() {
+                let end = self.last_span;
+                self.close_collection(collection, end, report);
+            }
+            self.finish_document(true, documents);
+        }
+        result
+    }
+
+    /// Whether anchors and aliases have used up their memory. Then the rest of the file is not read.
+    fn is_over_alias_limit(&self) -> bool {
+        self.alias_bytes > MAX_ALIAS_BYTES
+    }
+
+    /// Whether a value may be copied for an anchor or an alias.
+    fn reserve_alias_bytes(&mut self, size: usize, report: &mut FindingReport) -> bool {
+        let was_over_limit = self.is_over_alias_limit();
+        self.alias_bytes = self.alias_bytes.saturating_add(size);
+        if self.is_over_alias_limit() && !was_over_limit {
+            let message = format!("anchors and aliases copy more than {} MiB in this file", MAX_ALIAS_BYTES >> 20);
+            let help = "the rest of the file was not read; repeat less, or split the file".to_owned();
+            report.add(Code::LimitExceeded, self.file, self.last_span, message, Some(help));
+        }
+        !self.is_over_alias_limit()
+    }
+
+    fn finish_document(&mut self, is_truncated: bool, documents: &mut Vec<YamlDocument>) {
+        if let Some(root) = self.root.take() {
+            let is_empty = matches!(&root.value, YamlValue::Scalar(scalar) if scalar.resolve() == ResolvedScalar::Null);
+            if !is_empty {
+                documents.push(YamlDocument { root, has_errors: self.has_errors, is_truncated });
+            }
+        }
+        self.has_errors = false;
+        self.has_repeated_top_key = false;
+    }
+
+    fn convert_span(&self, parser_span: saphyr_parser::Span) -> SourceSpan {
+        SourceSpan {
+            line: parser_span.start.line() as u32 + self.line_offset,
+            column: parser_span.start.col() as u32 + 1,
+            end_line: parser_span.end.line() as u32 + self.line_offset,
+            end_column: parser_span.end.col() as u32 + 1,
+            file: self.file as u32 + 1,
+            provenance_id: 0,
+        }
+    }
+
+    fn handle_event(&mut self, parser_event: Event, report: &mut FindingReport) {
+        let event_span = self.last_span;
+        match parser_event {
+            Event::DocumentStart(_) => {
+                self.first_document_anchor = self.anchors.last_key_value().map_or(0, |(number, _)| number + 1);
+                self.has_errors = false;
+            }
+            Event::Scalar(text, style, anchor, tag) => {
+                let text = if self.masks_surrogates {
+                    surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted)
+                } else {
+                    text.into_owned()
+                };
+                if text.contains('\0') {
+                    self.has_errors = true;
+                    let help = "no program can be given a text with it".to_owned();
+                    report.add(Code::NotText, self.file, event_span, "the character U+0000 is not allowed", Some(help));
+                }
+                let is_plain = style == ScalarStyle::Plain && !self.is_string_tag(tag, report);
+                let scalar = YamlScalar { text, is_plain };
+                self.add_node(YamlNode { span: event_span, value: YamlValue::Scalar(scalar) }, anchor, report);
+            }
+            Event::Alias(anchor) => self.expand_alias(anchor, report),
+            Event::SequenceStart(anchor, tag) => {
+                self.is_string_tag(tag, report);
+                self.open_collection(anchor, CollectionContent::List(Vec::new()), report);
+            }
+            Event::MappingStart(anchor, tag) => {
+                self.is_string_tag(tag, report);
+                let map = CollectionContent::Map { entries: Vec::new(), key_lines: BTreeMap::new(), key: None };
+                self.open_collection(anchor, map, report);
+            }
+            Event::SequenceEnd | Event::MappingEnd => {
+                if self.excess_depth > 0 {
+                    self.excess_depth -= 1;
+                } else if let Some(collection) = self.stack.pop() {
+                    self.close_collection(collection, event_span, report);
+                }
+            }
+            Event::Nothing | Event::StreamStart | Event::StreamEnd | Event::DocumentEnd => {}
+        }
+    }
+
+    fn open_collection(&mut self, anchor: usize, content: CollectionContent, report: &mut FindingReport) {
+        if self.excess_depth > 0 || self.stack.len() >= MAX_DEPTH {
+            if self.excess_depth == 0 {
+                self.has_errors = true;
+                let message = format!("more than {MAX_DEPTH} levels of nesting");
+                report.add(Code::LimitExceeded, self.file, self.last_span, message, None);
+            }
+            self.excess_depth += 1;
+            return;
+        }
+        let is_key =
+            matches!(self.stack.last(), Some(OpenCollection { content: CollectionContent::Map { key: None, .. }, .. }));
+        self.stack.push(OpenCollection { start: self.last_span, anchor, is_key, content });
+    }
+
+    fn close_collection(&mut self, collection: OpenCollection, end: SourceSpan, report: &mut FindingReport) {
+        let span = SourceSpan { end_line: end.end_line, end_column: end.end_column, ..collection.start };
+        let value = match collection.content {
+            CollectionContent::List(items) => YamlValue::List(items),
+            CollectionContent::Map { entries, .. } => YamlValue::Map(entries),
+        };
+        let node = YamlNode { span, value };
+        if collection.is_key {
+            self.has_errors = true;
+            let message = "a list or a map cannot be a key";
+            let help = "put a text that begins with a bracket in quotes".to_owned();
+            report.add(Code::UnsupportedYaml, self.file, node.head_span(), message, Some(help));
+            if let Some(OpenCollection { content: CollectionContent::Map { key, .. }, .. }) = self.stack.last_mut() {
+                *key = Some(PendingKey::Refused);
+            }
+            return;
+        }
+        self.add_node(node, collection.anchor, report);
+    }
+
+    fn expand_alias(&mut self, anchor: usize, report: &mut FindingReport) {
+        let Some(target) = self.anchors.get(&anchor) else {
+            self.has_errors = true;
+            let help = "write the value out".to_owned();
+            report.add(Code::UnsupportedYaml, self.file, self.last_span, "an alias inside its own target", Some(help));
+            self.add_node(null_node(self.last_span), 0, report);
+            return;
+        };
+        if anchor < self.first_document_anchor {
+            // The value is used all the same, so that it does not seem to be missing.
+            self.has_errors = true;
+            self.cross_document_aliases += 1;
+            let line = self.last_span.line as usize;
+            let column = self.last_span.column as usize - 1;
+            // To name the anchor's line, the whole file is searched.
+            if self.cross_document_aliases <= MAX_SYNTAX_ERRORS {
+                match syntax_errors::diagnose_alias(self.text, line, column) {
+                    Some(mistake) => self.report_mistake(mistake, report),
+                    None => report.add(Code::Syntax, self.file, self.last_span, "an anchor of another document", None),
+                }
+            }
+        }
+        let size = estimated_bytes(target);
+        let depth = nesting_depth(target);
+        // The depth of the alias's target counts too.
+        let mut node = null_node(self.last_span);
+        if depth + self.stack.len() > MAX_DEPTH {
+            self.has_errors = true;
+            report.add(Code::LimitExceeded, self.file, self.last_span, "an alias makes this document too deep", None);
+        } else if self.reserve_alias_bytes(size, report)
+            && let Some(target) = self.anchors.get(&anchor)
+        {
+            node.value = target.value.clone();
+        }
+        self.add_node(node, 0, report);
+    }
+
+    /// Adds a finished node to its list, map or document.
+    fn add_node(&mut self, node: YamlNode, anchor: usize, report: &mut FindingReport) {
+        if self.excess_depth > 0 {
+            return;
+        }
+        if anchor > 0 && self.reserve_alias_bytes(estimated_bytes(&node), report) {
+            self.anchors.insert(anchor, node.clone());
+        }
+        let file = self.file;
+        let is_top_level = self.stack.len() == 1;
+        match self.stack.last_mut().map(|collection| &mut collection.content) {
+            None => self.root = Some(node),
+            Some(CollectionContent::List(items)) => items.push(node),
+            Some(CollectionContent::Map { entries, key_lines, key }) => match key.take() {
+                None => {
+                    let span = node.span;
+                    let YamlValue::Scalar(scalar) = node.value else {
+                        self.has_errors = true;
+                        report.add(Code::UnsupportedYaml, file, span, "a list or a map cannot be a key", None);
+                        *key = Some(PendingKey::Refused);
+                        return;
+                    };
+                    let is_merge_key = scalar.is_plain && scalar.text == "<<";
+                    if let Some(line) = key_lines.insert(scalar.text.clone(), span.line) {
+                        self.has_errors = true;
+                        let message = format!("the key `{}` is already set on line {line}", scalar.text);
+                        let help = match (is_top_level, scalar.text.as_str()) {
+                            (true, "apiVersion" | "kind") => {
+                                "if another document begins here, write a line `---` above it"
+                            }
+                            _ => "keep one of the two; most readers would silently take the last",
+                        };
+                        // If a `---` is missing between two documents, every key is repeated. Report only the first.
+                        if !(is_top_level && self.has_repeated_top_key) {
+                            report.add(Code::DuplicateKey, file, span, message, Some(help.into()));
+                        }
+                        self.has_repeated_top_key |= is_top_level;
+                    } else if is_merge_key {
+                        self.has_errors = true;
+                        let help = "write the fields out; aliases of single values work";
+                        let message = "merge keys (`<<`) are YAML 1.1";
+                        report.add(Code::UnsupportedYaml, file, span, message, Some(help.into()));
+                    }
+                    *key = Some(if is_merge_key { PendingKey::Refused } else { PendingKey::Accepted(scalar, span) });
+                }
+                Some(PendingKey::Accepted(_, key_span)) if entries.len() == MAX_KEYS => {
+                    if !self.has_errors {
+                        let message = format!("more than {MAX_KEYS} keys in one map");
+                        report.add(Code::LimitExceeded, file, key_span, message, None);
+                    }
+                    self.has_errors = true;
+                }
+                Some(PendingKey::Accepted(key, key_span)) => entries.push(YamlEntry { key, key_span, value: node }),
+                Some(PendingKey::Refused) => {}
+            },
+        }
+    }
+
+    /// Whether the tag marks a string. Every other tag is reported, except those for maps and lists.
+    fn is_string_tag(&mut self, tag: Option<Cow<Tag>>, report: &mut FindingReport) -> bool {
+        let Some(tag) = tag else { return false };
+        let is_non_specific = tag.handle.is_empty() && tag.suffix == "!";
+        if is_non_specific || (tag.is_yaml_core_schema() && tag.suffix == "str") {
+            return true;
+        }
+        if !(tag.is_yaml_core_schema() && matches!(tag.suffix.as_str(), "map" | "seq")) {
+            self.has_errors = true;
+            let message = format!("tags such as `{tag}` are not supported");
+            let help = "remove the tag; quotes make a string".to_owned();
+            report.add(Code::UnsupportedYaml, self.file, self.last_span, message, Some(help));
+        }
+        false
+    }
+
+    fn report_syntax_error(&self, error: &ScanError, report: &mut FindingReport) {
+        let line = error.marker().line().max(1) + self.line_offset as usize;
+        let column = error.marker().col();
+        if let Some(mistake) = syntax_errors::diagnose(self.text, error.info(), line, column) {
+            return self.report_mistake(mistake, report);
+        }
+        let span = SourceSpan::in_line(line, column + 1..column + 2);
+        report.add(Code::Syntax, self.file, span, format!("this is not YAML: {}", error.info()), None);
+    }
+
+    fn report_mistake(&self, mistake: SyntaxMistake, report: &mut FindingReport) {
+        let span = SourceSpan::in_line(mistake.line, mistake.column..mistake.end_column);
+        let code = if mistake.is_tab { Code::TabCharacter } else { Code::Syntax };
+        report.add(code, self.file, span, mistake.message, Some(mistake.help));
+    }
+}
+
+/// About how many bytes of memory a copy takes.
+fn estimated_bytes(node: &YamlNode) -> usize {
+    VALUE_OVERHEAD_BYTES
+        + match &node.value {
+            YamlValue::Scalar(scalar) => scalar.text.len(),
+            YamlValue::List(items) => items.iter().map(estimated_bytes).sum(),
+            YamlValue::Map(entries) => {
+                entries.iter().map(|entry| entry.key.text.len() + estimated_bytes(&entry.value)).sum()
+            }
+        }
+}
+
+fn nesting_depth(node: &YamlNode) -> usize {
+    1 + match &node.value {
+        YamlValue::Scalar(_) => 0,
+        YamlValue::List(items) => items.iter().map(nesting_depth).max().unwrap_or(0),
+        YamlValue::Map(entries) => entries.iter().map(|entry| nesting_depth(&entry.value)).max().unwrap_or(0),
+    }
+}
+
+/// The placeholder for an alias that cannot be expanded.
+fn null_node(span: SourceSpan) -> YamlNode {
+    YamlNode { span, value: YamlValue::Scalar(YamlScalar { text: "~".into(), is_plain: true }) }
+}
