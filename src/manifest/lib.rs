@@ -11,7 +11,7 @@
 //! Invariants: there is a spec if and only if no finding is an error. The order of the files does not change the
 //! result. No input causes a panic, and every size is limited.
 //!
-//! Deliberately absent: reading folders, and running agents to get their metadata. The caller does both;
+//! Deliberately absent: reading directories, and running agents to get their metadata. The caller does both;
 //! [`agents_named`] returns the agents that it needs.
 
 mod address;
@@ -74,7 +74,7 @@ impl SourceFile {
     }
 }
 
-/// What a reader finds below a folder.
+/// What a reader finds below a directory.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourceTree {
     pub files: Vec<SourceFile>,

@@ -5,7 +5,7 @@ use super::{SourceFile, SourceTree};
 use hafen_model::git::files::{FileKind, FileSkipReason, SkippedFile, classify_file};
 use std::convert::Infallible;
 
-/// Sorts files like a reader of folders. A file `a.yaml -> b.yaml` stands for a link.
+/// Sorts files like a reader of directories. A file `a.yaml -> b.yaml` stands for a link.
 pub fn source_tree(files: Vec<SourceFile>) -> SourceTree {
     let mut tree = SourceTree::default();
     for file in files {

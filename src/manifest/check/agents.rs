@@ -7,8 +7,7 @@
 use super::fencing;
 use super::params::{check_depth_param, check_device_params, check_resource_params};
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::SettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;

@@ -9,8 +9,7 @@
 //! the manifests decide how deep the graph is, and recursion could overflow the stack.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
 use hafen_model::{Order, OrderAction, OrderStrength};

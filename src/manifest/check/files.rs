@@ -12,7 +12,7 @@ use crate::{SourceFile, address};
 use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
 use hafen_model::git::files::is_manifest;
 
-/// Folders of the kernel, of the boot loader and of hafen itself.
+/// Directories of the kernel, of the boot loader and of hafen itself.
 const FORBIDDEN_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
 /// hafen's program and units, wherever a package or an administrator puts them.

@@ -3,8 +3,7 @@
 //! Input → output: a [`DocumentTree`] → findings about addresses, voters, detection and the cluster's times.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::duration_or;
 use crate::schema::raw::{RawCluster, RawDuration};
 use crate::yaml::tree::SourceSpan;

@@ -11,8 +11,7 @@
 
 use super::eligibility::selects_node;
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::constraints;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{RawLocation, RawNode, RawQuantity, RawResource};

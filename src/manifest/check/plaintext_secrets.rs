@@ -6,8 +6,7 @@
 //! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`secret_refs`).
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawString, has_key};
 
 /// A name with one of these words suggests a secret.

@@ -2,8 +2,7 @@
 
 use super::nodes::check_not_zero;
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::{Inherited, RawBundle, RawClone, RawOperations, RawResource};
 use hafen_model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};

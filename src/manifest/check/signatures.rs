@@ -7,8 +7,7 @@
 //! files with signers exist. The caller checks that, with the list from [`signers_files`].
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::{signature_rule_node, signature_rule_span};
 use crate::schema::raw::{RawCluster, RawSignatureRule};
 use crate::yaml::tree::SourceSpan;

@@ -6,8 +6,7 @@
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::schema::source::{RawReport, RawSource};
 use hafen_model::Provider;
 

@@ -5,8 +5,7 @@
 //! are checked in `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::SettingsChain;
 use crate::resolve::topology::ResourceTopology;
 use crate::schema::raw::RawResource;

@@ -77,7 +77,7 @@ impl<'a> GuestDocument<'a> {
         self.raw.cdrom.iter().flatten().filter_map(|name| self.image(name)).collect()
     }
 
-    /// The folder of the first disk that is stored in one.
+    /// The directory of the first disk that is stored in one.
     fn first_disk_dir(&self) -> Option<String> {
         self.disks().into_iter().find_map(|(.., disk)| match disk.location {
             DiskLocation::Folder(dir) => Some(dir),

@@ -1,18 +1,17 @@
-//! Finds the folders that belong to a cluster.
+//! Finds the directories that belong to a cluster.
 //!
 //! Input → output: the files and the Overlay documents in them → [`OverlayLayer`]s, each after its bases. Findings:
 //! bases that do not exist, that form a cycle, that are nested too deep, or that are used twice.
 //!
-//! Invariants: every file belongs to exactly one layer, that of the innermost base folder above it. Files outside all
-//! bases belong to the cluster itself. The order of the layers and of their files is the same from whichever folder the
-//! paths are counted.
+//! Invariants: every file belongs to exactly one layer, that of the innermost base directory above it. Files outside
+//! all bases belong to the cluster itself. The order of the layers and of their files is the same from whichever
+//! directory the paths are counted.
 //!
-//! Deliberately absent: reading folders. [`with_bases`] asks its caller for the files of a base.
+//! Deliberately absent: reading directories. [`with_bases`] asks its caller for the files of a base.
 
 use super::OverlayDocument;
 use crate::SourceFile;
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::yaml::parser;
 use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
 use hafen_model::Kind;
@@ -23,7 +22,7 @@ const MAX_BASE_DEPTH: usize = 8;
 /// The most bases of one cluster.
 const MAX_BASES: usize = 32;
 
-/// One folder, with its overlay if it has one.
+/// One directory, with its overlay if it has one.
 #[derive(Default)]
 pub(super) struct OverlayLayer {
     pub overlay: Option<usize>,
@@ -33,8 +32,8 @@ pub(super) struct OverlayLayer {
 }
 
 /// Adds the files of all bases that these files refer to, and of the bases of those. `read_dir` returns the files of a
-/// folder, or none if the folder does not exist. It gets the folder's path relative to the same folder as the paths of
-/// `files`; the path begins with `..` if the base is outside that folder.
+/// directory, or none if the directory does not exist. It gets the directory's path relative to the same directory as
+/// the paths of `files`; the path begins with `..` if the base is outside that directory.
 pub fn with_bases<E>(
     mut files: Vec<SourceFile>,
     mut read_dir: impl FnMut(&str) -> Result<Vec<SourceFile>, E>,
@@ -54,9 +53,9 @@ pub fn with_bases<E>(
     Ok(files)
 }
 
-/// The folders of the clusters, if the tree contains several: the folders of overlays that are no base of another
-/// overlay. Empty if the files belong to one cluster. Also empty if the answer is unclear, because one of these folders
-/// is inside another, or because no cluster uses some file.
+/// The directories of the clusters, if the tree contains several: the directories of overlays that are no base of
+/// another overlay. Empty if the files belong to one cluster. Also empty if the answer is unclear, because one of these
+/// directories is inside another, or because no cluster uses some file.
 pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     let bases: BTreeSet<String> = files.iter().flat_map(base_dirs_in).collect();
     let mut own_files = Vec::new();
@@ -92,7 +91,7 @@ fn overlays_in(file: &SourceFile) -> Vec<YamlNode> {
     parser::parse_ignoring_errors(file).into_iter().map(|document| document.root).filter(is_overlay).collect()
 }
 
-/// The folders that the overlays in a file use as bases.
+/// The directories that the overlays in a file use as bases.
 fn base_dirs_in(file: &SourceFile) -> Vec<String> {
     let overlays = overlays_in(file);
     overlays.iter().flat_map(|root| declared_bases(root, &file.path)).filter_map(|base| base.dir).collect()
@@ -120,12 +119,13 @@ fn declared_bases(root: &YamlNode, path: &str) -> Vec<DeclaredBase> {
     bases
 }
 
-/// The folder of a file, without a slash at the end. Empty: the folder from which the paths are counted.
+/// The directory of a file, without a slash at the end. Empty: the directory from which the paths are counted.
 fn parent_dir(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-/// Resolves a base relative to a folder, and removes `.` and `..` where possible. None: `base` is not a relative path.
+/// Resolves a base relative to a directory, and removes `.` and `..` where possible. None: `base` is not a relative
+/// path.
 fn resolve_base(dir: &str, base: &str) -> Option<String> {
     if base.is_empty() || base.starts_with('/') || base.contains(['\\', '\0']) {
         return None;
@@ -145,8 +145,8 @@ fn resolve_base(dir: &str, base: &str) -> Option<String> {
     Some(if is_absolute { format!("/{}", parts.join("/")) } else { parts.join("/") })
 }
 
-/// Whether a file is in this folder or below it. A folder that consists only of `..` contains all paths that do not
-/// lead higher up.
+/// Whether a file is in this directory or below it. A directory that consists only of `..` contains all paths that do
+/// not lead higher up.
 fn dir_contains(dir: &str, path: &str) -> bool {
     if dir.split('/').all(|part| part.is_empty() || part == "..") && !dir.starts_with('/') {
         return parent_steps(path) <= parent_steps(dir);
@@ -215,7 +215,7 @@ fn innermost_base<'a>(base_dirs: &'a BTreeSet<String>, file: &SourceFile) -> Opt
 }
 
 fn dir_depth(dir: &str) -> usize {
-    // A folder with more `..` is further out than any folder with fewer.
+    // A directory with more `..` is further out than any directory with fewer.
     let parent_steps = dir.split('/').filter(|part| *part == "..").count();
     1000 + dir.split('/').filter(|part| !part.is_empty() && *part != "..").count() - parent_steps.min(500)
 }

@@ -20,8 +20,7 @@ mod variables;
 
 use super::SourceFile;
 use super::document;
-use super::findings::Code;
-use super::findings::FindingReport;
+use super::findings::{Code, FindingReport};
 use super::schema::json_schema::ManifestSchemas;
 use super::schema::structure;
 use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};

@@ -86,8 +86,8 @@ struct Patcher<'a, 'r> {
     report: &'a mut FindingReport<'r>,
 }
 
-/// Changes the documents of the bases. `own_documents` are the documents in the overlay's own folder, which it cannot
-/// patch. `all_files_read` is false if a file could not be read: a patch may mean a document in it.
+/// Changes the documents of the bases. `own_documents` are the documents in the overlay's own directory, which it
+/// cannot patch. `all_files_read` is false if a file could not be read: a patch may mean a document in it.
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
     overlay: &OverlayDocument,

@@ -16,9 +16,10 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct RawOverlay {
-    /// Folders of the same repository whose documents this cluster uses. Paths are relative to the folder of this file.
+    /// Directories of the same repository whose documents this cluster uses. Paths are relative to the directory of
+    /// this file.
     pub bases: Option<Vec<String>>,
-    /// Variables that documents use as `${NAME}`, in this folder and in folders that have it as a base.
+    /// Variables that documents use as `${NAME}`, in this directory and in directories that have it as a base.
     pub variables: Option<BTreeMap<String, RawVariable>>,
     /// The values of variables, by name. A value in an overlay replaces the value from its bases.
     pub values: Option<BTreeMap<String, RawValue>>,

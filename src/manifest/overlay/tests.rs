@@ -160,7 +160,7 @@ fn the_root_of_the_paths_does_not_change_the_spec() {
         let loaded = load(&files, &AgentCatalogue::default());
         (without_origins(loaded.spec.unwrap()), loaded.diagnostics.len())
     };
-    // The same files, with paths relative to the repository and relative to the cluster's folder.
+    // The same files, with paths relative to the repository and relative to the cluster's directory.
     let from_root = spec(&|path: &str| path.to_owned());
     let from_prod = |path: &str| path.strip_prefix("prod/").map_or_else(|| format!("../{path}"), str::to_owned);
     assert_eq!(from_root, spec(&from_prod));

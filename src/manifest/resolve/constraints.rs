@@ -7,8 +7,7 @@
 //! [`check_pair_limits`]: sets that are too large must be reported before they are split.
 
 use crate::document::DocumentTree;
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawColocation, RawColocationSet, RawName, RawOrder, RawOrderSet, RawWeight};
 use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
 use hafen_model::{

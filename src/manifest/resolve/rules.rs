@@ -4,8 +4,7 @@
 //! needs an operator and a matching value.
 
 use crate::document::Doc;
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawCalendar, RawRule};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule};

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 documents! {
-    /// Files that lie on nodes, or that are added to those of a resource.
+    /// Files that are written to nodes, or that are added to those of a resource.
     struct RawFiles {
         /// The nodes that get the files: names or `matchLabels`; default all, witnesses too.
         nodes: Option<RawSelector>,
@@ -40,7 +40,7 @@ documents! {
         mode: Option<RawString>,
         /// How the template marks its expressions; default Braces.
         delimiters: Option<Delimiters>,
-        /// True: a file that lies there may be replaced, and is restored when this entry is removed. Default false.
+        /// True: an existing file may be replaced, and is restored when this entry is removed. Default false.
         adopt: Option<bool>,
     }
 }

@@ -24,7 +24,7 @@ inheritable! {
         /// The network cards.
         #[schemars(length(max = 16))]
         networks: Option<Vec<RawNetwork>>,
-        /// Names among `images` of the Cluster. Each lies in a drive of its own.
+        /// Names among `images` of the Cluster. Each is in a drive of its own.
         #[schemars(length(max = 4))]
         cdrom: Option<Vec<RawName>>,
         /// A template of cloud-init's user data, by its path relative to this manifest.
@@ -33,7 +33,7 @@ inheritable! {
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// Default Bios.
         firmware: Option<Firmware>,
-        /// A TPM 2.0, whose state lies beside the first disk in a `folder`; default false.
+        /// A TPM 2.0, whose state is stored beside the first disk in a `folder`; default false.
         tpm: Option<bool>,
         /// Virtio (default), or Standard (SATA, e1000e) for guests without those drivers.
         hardware: Option<Hardware>,
@@ -55,11 +55,11 @@ inheritable! {
 documents! {
     /// One disk. It has one of `folder`, `volume`, `rbd` and `device`.
     struct RawDisk {
-        /// The least size, such as `20GiB`; default: that of the image. A disk grows, and never shrinks.
+        /// The minimum size, such as `20GiB`; default: that of the image. A disk grows, and never shrinks.
         size: Option<RawSize>,
         /// What the disk is filled with, once: a name among `images` of the Cluster.
         image: Option<RawName>,
-        /// A raw file in this folder, which the nodes share.
+        /// A raw file in this directory, which the nodes share.
         #[schemars(extend("format" = "hafen-path"))]
         folder: Option<String>,
         /// A logical volume of this volume group, on each of `nodes`.
@@ -91,7 +91,7 @@ documents! {
     struct RawImage {
         /// Where the hosts download it.
         url: Option<String>,
-        /// Where it lies on the hosts.
+        /// Its path on the hosts.
         #[schemars(extend("format" = "hafen-path"))]
         file: Option<String>,
         /// As `sha256sum` prints it.

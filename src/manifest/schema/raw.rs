@@ -158,7 +158,7 @@ inheritable! {
         container: RawContainer,
         /// The addresses of the containers, and how the cluster connects to them.
         network: Option<RawBundleNetwork>,
-        /// Folders and files of the host that are mounted in each container.
+        /// Directories and files of the host that are mounted in each container.
         storage: Option<Vec<RawMount>>,
         /// The name of the resource that runs inside the container; default: only the image's own command runs.
         resource: Option<RawName>,
@@ -334,7 +334,7 @@ documents! {
     /// A commit that changes one of these paths must be signed by one of these signers. Otherwise it is refused.
     struct RawSignatureRule {
         /// Patterns, relative to the root of the repository. `*` and `?` match within a name, `**` matches across
-        /// folders, and `prod/` stands for everything below that folder.
+        /// directories, and `prod/` stands for everything below that directory.
         paths: Vec<String>,
         /// The accepted form of signature; default Any.
         require: Option<SignatureKind>,
@@ -449,7 +449,7 @@ documents! {
         from: String,
         /// The path in the container.
         to: String,
-        /// Each replica mounts its own folder below `from`, named after the replica; default false.
+        /// Each replica mounts its own directory below `from`, named after the replica; default false.
         per_replica: Option<bool>,
         /// Mount options for the container runtime.
         options: Option<String>,

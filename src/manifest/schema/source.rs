@@ -16,7 +16,7 @@ documents! {
         url: Option<String>,
         /// The branch to follow; default main.
         branch: Option<String>,
-        /// The folder of the manifests in the repository; default the root.
+        /// The directory of the manifests in the repository; default the root.
         path: Option<String>,
         /// How often the cluster fetches from the repository; default 1m.
         interval: Option<RawDuration>,

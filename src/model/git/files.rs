@@ -1,7 +1,7 @@
 //! Which files are manifests, and the limits for reading a tree of them.
 //!
 //! Input → output: the name of a file and its first bytes → its [`FileKind`]. Every reader uses this module, whether it
-//! reads a folder or a commit, so that a push takes what `hafen validate` takes.
+//! reads a directory or a commit, so that a push takes what `hafen validate` takes.
 
 use crate::Kind;
 use std::fmt;
@@ -13,10 +13,10 @@ pub const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The largest sum of all manifests: more than a hundred thousand documents. A daemon holds them several times while it
 /// checks a push, and a stored target has the same limit.
 pub const MAX_TOTAL_BYTES: u64 = 64 << 20;
-/// The largest number of files and folders that are looked at, manifests or not. Without this limit, a few crafted
+/// The largest number of files and directories that are looked at, manifests or not. Without this limit, a few crafted
 /// trees of git that contain each other many times could stand for billions of them.
 pub const MAX_ENTRIES: usize = 1_000_000;
-/// How deep folders may be nested.
+/// How deep directories may be nested.
 pub const MAX_DEPTH: usize = 64;
 
 /// How many bytes of a file tell whether it is a manifest with another name.
@@ -114,7 +114,7 @@ pub enum FileSkipReason {
     WrongName,
     /// A pipe, a socket or a device with the name of a manifest.
     NotRegularFile,
-    /// A symbolic link with the name of a manifest, to a folder, or out of the repository.
+    /// A symbolic link with the name of a manifest, to a directory, or out of the repository.
     Symlink,
 }
 

@@ -20,8 +20,8 @@ pub const MAX_RULES: usize = 100;
 /// several rules, the commit must satisfy each of them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignatureRule {
-    /// Patterns, relative to the root of the repository. `*` and `?` match within a name, `**` matches across folders.
-    /// A folder such as `prod/` stands for everything below it.
+    /// Patterns, relative to the root of the repository. `*` and `?` match within a name, `**` matches across
+    /// directories. A directory such as `prod/` stands for everything below it.
     pub paths: Vec<String>,
     pub require: SignatureKind,
     pub signers: Signers,

@@ -78,12 +78,12 @@ pub struct BundleNetwork {
     pub publish: Vec<String>,
 }
 
-/// A folder or file of the host that is mounted in each container.
+/// A directory or file of the host that is mounted in each container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleMount {
     pub from: String,
     pub to: String,
-    /// Each replica mounts its own folder below `from`. The folder is named after the replica.
+    /// Each replica mounts its own directory below `from`. The directory is named after the replica.
     pub per_replica: bool,
     /// Mount options for the container runtime. Usually empty.
     pub options: String,

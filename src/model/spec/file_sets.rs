@@ -191,7 +191,7 @@ pub struct FileSource {
     /// None: 0644, or 0600 if the template reads a secret.
     pub mode: Option<u32>,
     pub adopt: bool,
-    /// The file lies on a file system that another resource mounts.
+    /// The file is on a file system that another resource mounts.
     pub below_mount: bool,
 }
 

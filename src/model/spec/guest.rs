@@ -12,7 +12,7 @@ use std::time::Duration;
 
 /// The agent of every guest. It is a part of the daemon.
 pub const GUEST_AGENT: &str = "ocf:hafen:VirtualMachine";
-/// The folder of the rendered files of guests.
+/// The directory of the rendered files of guests.
 pub const GUEST_FILES_DIR: &str = "/run/hafen-vm";
 /// Downloaded images and generated CD-ROMs. libvirt's security profiles let guests read from here.
 pub const GUEST_MEDIA_DIR: &str = "/var/lib/libvirt/images/hafen";
@@ -71,7 +71,7 @@ pub struct Guest {
     pub bridges: Vec<String>,
     pub cdroms: Vec<DiskImage>,
     pub cloud_init: bool,
-    /// The folder with the state of its TPM.
+    /// The directory with the state of its TPM.
     pub tpm: Option<String>,
     /// The domain comes from a template of the admin, so it may have disks that `disks` does not list.
     #[serde(rename = "own_domain")]
@@ -82,7 +82,7 @@ pub struct Guest {
 }
 
 impl Guest {
-    /// Whether one of its disks lies at this path, under whatever name.
+    /// Whether one of its disks is at this path, under whatever name.
     pub fn has_disk_at(&self, path: &str) -> bool {
         self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
     }
@@ -147,7 +147,7 @@ pub struct GuestDisk {
 /// Where a disk is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskLocation {
-    /// A raw file in this folder.
+    /// A raw file in this directory.
     Folder(String),
     /// A logical volume on one node, or on two that DRBD keeps equal: a *pair*.
     Volume { group: String, nodes: Vec<NodeId> },

@@ -208,7 +208,7 @@ pub enum FencingAction {
 pub struct GitSource {
     pub url: Option<String>,
     pub branch: String,
-    /// Folder of the manifests within the repository.
+    /// Directory of the manifests within the repository.
     pub path: String,
     pub interval: Duration,
     /// The secret that a webhook must know. None: every request is accepted. That is safe, because a webhook only

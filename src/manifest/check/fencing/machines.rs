@@ -7,8 +7,7 @@
 //! several host names.
 
 use crate::document::{Doc, DocumentTree};
-use crate::findings::Code;
-use crate::findings::FindingReport;
+use crate::findings::{Code, FindingReport};
 use crate::resolve::resolve_device;
 use crate::schema::raw::RawFencingDevice;
 use crate::yaml::tree::SourceSpan;
