@@ -64,12 +64,12 @@ impl Doc {
 
 /// The name spaces. Resources, groups and clones share one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum NameSpace {
+pub(super) enum NameSpace {
     Resources,
     Kind(Kind),
 }
 
-fn name_space(kind: Kind) -> NameSpace {
+pub(super) fn name_space(kind: Kind) -> NameSpace {
     match kind {
         Kind::Resource | Kind::Group | Kind::Clone | Kind::Bundle => NameSpace::Resources,
         Kind::Cluster

@@ -3,7 +3,7 @@
 //! Input → output: a [`DocumentTree`] → findings: the number of Cluster documents, unknown and wrong references,
 //! resources in two groups or two clones.
 
-use crate::document::{Doc, DocumentTree};
+use crate::document::{Doc, DocumentTree, NameSpace, name_space};
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawExpectation, RawName, RawScenarioStep, RawSelector};
 use crate::yaml::tree::SourceSpan;
@@ -79,19 +79,11 @@ impl<'a> ReferenceChecker<'a, '_> {
         } else {
             None
         };
-        let noun = match kind {
-            Kind::Node => "node",
-            Kind::FencingDevice => "fencing device",
-            Kind::Resource | Kind::Group | Kind::Clone | Kind::Bundle => "resource",
-            Kind::Cluster
-            | Kind::Order
-            | Kind::Colocation
-            | Kind::Location
-            | Kind::Files
-            | Kind::VirtualMachine
-            | Kind::Ticket
-            | Kind::Scenario
-            | Kind::Overlay => "document",
+        let noun = match name_space(kind) {
+            NameSpace::Resources => "resource",
+            NameSpace::Kind(Kind::Node) => "node",
+            NameSpace::Kind(Kind::FencingDevice) => "fencing device",
+            NameSpace::Kind(_) => "document",
         };
         self.report.add(Code::UnknownReference, doc.file, span(), format!("there is no {noun} `{name}`"), help);
         None

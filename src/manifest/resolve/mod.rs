@@ -118,8 +118,8 @@ pub struct SettingsChain<'a>([Inherited<'a>; 4]);
 
 impl<'a> SettingsChain<'a> {
     pub fn for_resource(tree: &'a DocumentTree, topology: &ResourceTopology, name: &str, raw: &'a RawResource) -> Self {
-        let group = inheritable_settings(tree, topology.group_of(name));
-        let clone = inheritable_settings(tree, topology.enclosing_clone(name).map(|(clone, _)| clone));
+        let group = inheritable_settings(tree, Kind::Group, topology.group_of(name));
+        let clone = inheritable_settings(tree, Kind::Clone, topology.enclosing_clone(name).map(|(clone, _)| clone));
         Self([raw.inherited(), group, clone, cluster_defaults(tree)])
     }
 
@@ -185,8 +185,10 @@ impl<'a> SettingsChain<'a> {
 }
 
 /// What the group or clone with this name sets for its resources.
-fn inheritable_settings<'a>(tree: &'a DocumentTree, name: Option<&str>) -> Inherited<'a> {
-    match name.and_then(|name| tree.find(Kind::Resource, name)?.spec.as_ref()) {
+fn inheritable_settings<'a>(tree: &'a DocumentTree, kind: Kind, name: Option<&str>) -> Inherited<'a> {
+    // If the name is taken twice, `find` can return a document of another kind.
+    let doc = name.and_then(|name| tree.find(kind, name)).filter(|doc| doc.kind == kind);
+    match doc.and_then(|doc| doc.spec.as_ref()) {
         Some(RawSpec::Group(group)) => group.inherited(),
         Some(RawSpec::Clone(clone)) => clone.inherited(),
         _ => Inherited::default(),
