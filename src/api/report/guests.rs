@@ -5,7 +5,7 @@ use crate::types::{DiskView, GuestView, WaitFor};
 use crate::{ApiError, ErrorCode};
 use axum::body::Body;
 use axum::response::{IntoResponse, Response};
-use hafen_model::spec::guest::{DiskLocation, SizeMib};
+use hafen_model::spec::guest::DiskLocation;
 use hafen_model::text::suggest;
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId, Spec, duration};
 use hafen_state::{Command, DiskCommand, DiskDecision, DiskRecord, Entry, Phase, State};
@@ -105,30 +105,6 @@ pub fn disk_views(state: &State) -> Vec<DiskView> {
         }
     };
     state.disks.iter().map(disk_view).collect()
-}
-
-impl DiskView {
-    /// Size, place and condition in one line.
-    pub fn words(&self) -> String {
-        let size = self.size_mib.map_or("to be made".to_owned(), |mib| SizeMib(mib).to_string());
-        let activity = match (self.filled, self.kept_since_ms) {
-            _ if !self.destroying.is_empty() => Some(format!("to be destroyed on {}", self.destroying.join(" and "))),
-            (_, Some(_)) => Some(format!("kept, last used by {}", self.guest)),
-            (Some(percent), None) => Some(format!("being filled: {percent} %")),
-            (None, None) => None,
-        };
-        [format!("{size} {}", self.place)]
-            .into_iter()
-            .chain(activity)
-            .chain(self.troubles.clone())
-            .collect::<Vec<_>>()
-            .join("; ")
-    }
-
-    pub fn problem(&self) -> Option<String> {
-        let troubles = Some(self.troubles.join("; ")).filter(|text| !text.is_empty() && self.filled.is_none())?;
-        Some(format!("the disk {}: {troubles}. Next: `hafen vm disk list`", self.name))
-    }
 }
 
 /// What a commit does to guests and disks, apart from starts and stops.

@@ -3,9 +3,11 @@
 //! Input: spec, state and action graph. Output: views. The daemon uses this for its own cluster, and some commands use
 //! it for a given spec and state.
 
-use super::status::blockers::{self, HeldUp, Remedy};
+use super::status::blockers::{self, Remedy};
 use crate::error::{ApiError, ErrorCode};
-use crate::types::{Contribution, Otherwise, OtherwiseChange, Verdict as Word, VerdictView, WhyInstance, WhyView};
+use crate::types::{
+    Contribution, HeldUp, Otherwise, OtherwiseChange, Verdict as Word, VerdictView, WhyInstance, WhyView,
+};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
 use hafen_plan::{self as plan, Graph, Verdict};
 use hafen_state::{LevelTrustKey, Membership, State};

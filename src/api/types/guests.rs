@@ -1,5 +1,6 @@
 //! Guests and their disks, in the status.
 
+use hafen_model::spec::guest::SizeMib;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -42,6 +43,30 @@ pub struct DiskView {
     pub destroying: Vec<String>,
     /// The copies that no guest can start from, and what nodes could not do, in words.
     pub troubles: Vec<String>,
+}
+
+impl DiskView {
+    /// Size, place and condition in one line.
+    pub fn words(&self) -> String {
+        let size = self.size_mib.map_or("to be made".to_owned(), |mib| SizeMib(mib).to_string());
+        let activity = match (self.filled, self.kept_since_ms) {
+            _ if !self.destroying.is_empty() => Some(format!("to be destroyed on {}", self.destroying.join(" and "))),
+            (_, Some(_)) => Some(format!("kept, last used by {}", self.guest)),
+            (Some(percent), None) => Some(format!("being filled: {percent} %")),
+            (None, None) => None,
+        };
+        [format!("{size} {}", self.place)]
+            .into_iter()
+            .chain(activity)
+            .chain(self.troubles.clone())
+            .collect::<Vec<_>>()
+            .join("; ")
+    }
+
+    pub fn problem(&self) -> Option<String> {
+        let troubles = Some(self.troubles.join("; ")).filter(|text| !text.is_empty() && self.filled.is_none())?;
+        Some(format!("the disk {}: {troubles}. Next: `hafen vm disk list`", self.name))
+    }
 }
 
 /// The answer of `hafen vm list` and `hafen vm disk list`.

@@ -51,7 +51,7 @@ pub use request::{
 };
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{
-    AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health,
+    AlarmView, AttemptOutcome, DeviceFault, DeviceView, EventView, EventsView, FencingView, GroupView, Health, HeldUp,
     HeldView, LevelView, LinkView, MembershipView, NodeView, OverrideView, ResourceView, RolloutView, StatusView,
     TargetView, TrialView, TrustView, Verdict, VerdictView, WebhookRefusalView, WebhookView,
 };

@@ -77,6 +77,24 @@ pub struct MapView {
     pub rows: Vec<MapRow>,
 }
 
+impl MapView {
+    /// The same rows with other marks. A resource that is not in git gets a row at the end.
+    pub fn with(mut self, mut marks: BTreeMap<String, Marks>) -> Self {
+        for row in &mut self.rows {
+            (row.marks, row.note, row.wrong) = (marks.remove(&row.name).unwrap_or_default(), None, false);
+        }
+        self.rows.extend(marks.into_iter().map(|(name, marks)| MapRow {
+            moves_with: name.clone(),
+            name,
+            marks,
+            what: "not in git".into(),
+            homes: Some(Vec::new()),
+            ..MapRow::default()
+        }));
+        self
+    }
+}
+
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MapNode {
@@ -174,4 +192,15 @@ pub struct LossAnswer {
     pub outages: BTreeMap<String, Option<EstimateView>>,
     /// Where the resources that it disturbs run afterwards.
     pub marks: BTreeMap<String, Marks>,
+}
+
+impl LossAnswer {
+    /// None: there is no outage, or one of unknown length.
+    pub fn longest(&self) -> Option<EstimateView> {
+        self.outages.values().copied().collect::<Option<Vec<_>>>()?.into_iter().max()
+    }
+
+    pub fn is_survived(&self) -> bool {
+        self.keeps_quorum && self.homeless.is_empty()
+    }
 }

@@ -43,8 +43,6 @@ pub struct PlanView {
     pub warnings: Vec<String>,
 }
 
-impl PlanView {}
-
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PlannedAction {

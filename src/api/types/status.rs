@@ -1,7 +1,6 @@
 //! The present state of the cluster: `hafen status`, `hafen events`.
 
 use super::{ApiVersion, EventsKind, SignatureView, StatusKind};
-use crate::report::status::blockers::HeldUp;
 use hafen_model::{FencingAction, NodeRole, Role};
 use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;
@@ -324,6 +323,24 @@ pub struct VerdictView {
     /// What holds the instance up. It is not sent: only the daemon that makes the status uses it.
     #[serde(skip)]
     pub held_up: HeldUp,
+}
+
+/// What holds an instance up.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum HeldUp {
+    /// Nothing, or something that concerns this instance alone.
+    #[default]
+    Unrelated,
+    /// This resource or instance must run first.
+    Dependency(String),
+    /// This node. `unproven_reason` says why nothing proves that it is off, in words that follow its name.
+    Node { name: String, unproven_reason: Option<String> },
+    /// No node may run it. A lost one might.
+    NoNode,
+    /// An operation failed. This is the reason without the next command.
+    Failure(String),
+    /// The answering node stopped it, because there is no quorum.
+    NoQuorum,
 }
 
 impl VerdictView {

@@ -123,14 +123,3 @@ fn describe_loss(loss: &LossAnswer) -> String {
         })
         .unwrap_or_else(|| "nothing stops".to_owned())
 }
-
-impl LossAnswer {
-    /// None: there is no outage, or one of unknown length.
-    pub fn longest(&self) -> Option<EstimateView> {
-        self.outages.values().copied().collect::<Option<Vec<_>>>()?.into_iter().max()
-    }
-
-    pub fn is_survived(&self) -> bool {
-        self.keeps_quorum && self.homeless.is_empty()
-    }
-}

@@ -1,9 +1,8 @@
 //! The map of a cluster: resources in their order of start, and how each stands on each node. Pure.
 
-use crate::report::status::blockers::HeldUp;
 use crate::report::status::causes::is_lost;
 use crate::report::text::resource_of;
-use crate::types::{CapacityView, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
+use crate::types::{CapacityView, HeldUp, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
 use hafen_model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
 use hafen_state::{Membership, Phase, State};
 use petgraph::graph::DiGraph;
@@ -58,24 +57,6 @@ pub fn map_view(state: &State, status: &StatusView) -> MapView {
         row.note = row_by_resource.get(row.name.as_str()).and_then(|resource| row_note(resource, &row.marks));
     }
     map
-}
-
-impl MapView {
-    /// The same rows with other marks. A resource that is not in git gets a row at the end.
-    pub fn with(mut self, mut marks: BTreeMap<String, Marks>) -> Self {
-        for row in &mut self.rows {
-            (row.marks, row.note, row.wrong) = (marks.remove(&row.name).unwrap_or_default(), None, false);
-        }
-        self.rows.extend(marks.into_iter().map(|(name, marks)| MapRow {
-            moves_with: name.clone(),
-            name,
-            marks,
-            what: "not in git".into(),
-            homes: Some(Vec::new()),
-            ..MapRow::default()
-        }));
-        self
-    }
 }
 
 fn row_note(resource: &ResourceView, marks: &Marks) -> Option<String> {

@@ -4,28 +4,11 @@
 //! without a node. Pure. To find a remedy, the planner is asked what it would do without the failures, and without the
 //! drains.
 
+use crate::types::HeldUp;
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Verdict};
 use hafen_state::{OverrideKind, OverrideScope, State};
 use std::collections::BTreeMap;
-
-/// What holds an instance up.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub enum HeldUp {
-    /// Nothing, or something that concerns this instance alone.
-    #[default]
-    Unrelated,
-    /// This resource or instance must run first.
-    Dependency(String),
-    /// This node. `unproven`: why nothing proves that it is off, in words that follow its name.
-    Node { name: String, unproven_reason: Option<String> },
-    /// No node may run it. A lost one might.
-    NoNode,
-    /// An operation failed. This is the reason without the next command.
-    Failure(String),
-    /// The answering node stopped it, because there is no quorum.
-    NoQuorum,
-}
 
 impl HeldUp {
     pub fn from_reason(reason: &Reason) -> Self {

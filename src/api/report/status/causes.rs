@@ -6,8 +6,8 @@
 //! Invariant: what only waits for a cause is named in the line of that cause, and has none of its own.
 
 use super::StatusInput;
-use super::blockers::HeldUp;
 use crate::report::text::{join_names, names_with_verb, resource_of};
+use crate::types::HeldUp;
 use crate::types::{AttemptOutcome, FencingView, MembershipView, NodeView, ProblemView, ResourceView, Verdict};
 use hafen_model::compat::FailureText;
 use hafen_model::{InstanceId, NodeId, duration};

@@ -11,12 +11,12 @@ pub(crate) mod causes;
 pub mod rollout;
 
 use crate::operate::agreed_now;
+use crate::types::HeldUp;
 use crate::types::{
     AlarmView, ApiVersion, AttemptOutcome, DeviceFault, DeviceView, FencingView, GroupView, Health, LevelView,
     LinkView, MembershipView, NodeView, OverrideView, ResourceView, SignatureView, StatusKind, StatusView, TargetView,
     TrustView, Verdict, VerdictView,
 };
-use blockers::HeldUp;
 use hafen_model::compat::{self, Advice};
 use hafen_model::{AgentRef, AttemptId, BootId, DeviceId, InstanceId, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
