@@ -1,7 +1,7 @@
-//! `hafen completion`: prints completion scripts for shells, and answers them.
+//! `hafen completion`: prints completion scripts for shells, and answers the requests of these scripts.
 //!
-//! A script calls `hafen` with the words of the line and the variable [`COMPLETE_VARIABLE`]. So it needs no change when commands
-//! are added, and names come from the cluster ([`names`]).
+//! A script calls `hafen` with the words of the line and the variable [`COMPLETE_VARIABLE`]. So it needs no change when
+//! commands are added, and names come from the cluster ([`candidates`]).
 //!
 //! Invariant: an answer is a list of candidates or nothing. An error message would end up in the line that is being
 //! typed.
@@ -12,10 +12,11 @@ use crate::print::term;
 use clap_complete::env::{CompleteEnv, Shells};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-/// The variable with which a script asks. It names the shell.
+/// The environment variable that marks a call as a request for completions. Its value is the name of the shell.
 const COMPLETE_VARIABLE: &str = "HAFEN_COMPLETE";
 
-/// zsh runs a file of its `fpath` at the first completion. Without this line, the first Tab would only load it.
+/// zsh autoloads the script from its `fpath` at the first completion. Without this call, the first Tab would only define
+/// the function, and complete nothing.
 const ZSH_AUTOLOAD_CALL: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
 
 /// Print a shell's completion script
@@ -36,7 +37,8 @@ pub fn run(args: &CompletionArgs) -> Result<Exit, CliError> {
 }
 
 fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
-    let (name, shells) = (shell.to_string(), Shells::builtins());
+    let name = shell.to_string();
+    let shells = Shells::builtins();
     let writer = shells.completer(&name).ok_or_else(|| CliError::usage(format!("no completion for {name}")))?;
     let mut script = Vec::new();
     writer.write_registration(COMPLETE_VARIABLE, "hafen", "hafen", "hafen", &mut script)?;
@@ -46,18 +48,17 @@ fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
-/// Answers a shell's question. None if this is a normal call.
+/// Prints the completions if a shell's script asks for them. None if this is a normal call.
 pub fn complete_if_requested(command: fn() -> clap::Command) -> Option<Exit> {
     std::env::var_os(COMPLETE_VARIABLE)?;
+    // The message of a panic would end up in the line that is being typed.
     std::panic::set_hook(Box::new(|_| {}));
     let current_dir = std::env::current_dir().ok();
     let completer = CompleteEnv::with_factory(|| candidates::attach_candidates(command(), candidates::lookup_names))
         .var(COMPLETE_VARIABLE);
-    match catch_unwind(AssertUnwindSafe(|| completer.try_complete(std::env::args_os(), current_dir.as_deref()))) {
-        Ok(Ok(true)) => Some(Exit::Ok),
-        Ok(Ok(false)) => None,
-        Ok(Err(_)) | Err(_) => Some(Exit::No),
-    }
+    let result = catch_unwind(AssertUnwindSafe(|| completer.try_complete(std::env::args_os(), current_dir.as_deref())));
+    let Ok(Ok(has_completed)) = result else { return Some(Exit::No) };
+    has_completed.then_some(Exit::Ok)
 }
 
 #[cfg(test)]

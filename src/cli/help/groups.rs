@@ -1,12 +1,11 @@
 //! The groups of commands in `hafen --help` and `man hafen`.
 //!
-//! Input → output: the command line → the same, with its commands in order and a help that lists them under headings.
-//! clap has such headings for options only, so the list is a part of the help's template.
+//! clap has headings only for options, so the grouped list of commands is written into the template of the help.
 
 use clap::Command;
 use std::fmt::Write;
 
-/// What people do, and their commands for it, the most frequent first.
+/// The heading of each group, and its commands with the most frequently used first.
 const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
     ("Before a push", &["validate", "fmt", "diff", "plan", "simulate", "explain", "render", "comment"]),
     (
@@ -53,26 +52,37 @@ const COMMAND_GROUPS: [(&str, &[&str]); 4] = [
 
 /// Puts the commands in order, and lists them by group in the help.
 pub fn with_grouped_help(command: Command) -> Command {
-    let order: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-    let last_position = order.len();
-    let position_of = |name: &str| order.iter().position(|listed| *listed == name).unwrap_or(last_position);
     let command = command.mut_subcommands(|subcommand| {
-        let position = position_of(subcommand.get_name());
+        let position = display_position(subcommand.get_name());
         subcommand.display_order(position)
     });
     let template = help_template(&command);
     command.help_template(template)
 }
 
-/// The commands of each group.
+/// The heading and the commands of each group.
 pub fn commands_by_group(command: &Command) -> Vec<(&'static str, Vec<&Command>)> {
-    let find_subcommands = |names: &[&str]| names.iter().filter_map(|name| command.find_subcommand(name)).collect();
-    COMMAND_GROUPS.iter().map(|(heading, names)| (*heading, find_subcommands(names))).collect()
+    let mut groups = Vec::new();
+    for (heading, names) in COMMAND_GROUPS {
+        groups.push((heading, names.iter().filter_map(|name| command.find_subcommand(name)).collect()));
+    }
+    groups
+}
+
+/// The commands of all groups, in the order in which they are shown.
+fn listed_commands() -> impl Iterator<Item = &'static str> {
+    COMMAND_GROUPS.into_iter().flat_map(|(_, names)| names).copied()
+}
+
+/// The position of a command in the help. Hidden commands are in no group, and come last.
+fn display_position(name: &str) -> usize {
+    listed_commands().take_while(|listed| *listed != name).count()
 }
 
 fn help_template(command: &Command) -> String {
-    let (header, literal) = (command.get_styles().get_header(), command.get_styles().get_literal());
-    let width = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).map(|name| name.len()).max().unwrap_or(0);
+    let header = command.get_styles().get_header();
+    let literal = command.get_styles().get_literal();
+    let width = listed_commands().map(str::len).max().unwrap_or(0);
     let mut list = String::new();
     for (heading, commands) in commands_by_group(command) {
         let _ = writeln!(list, "{header}{heading}:{header:#}");
@@ -99,7 +109,7 @@ mod tests {
         let command = crate::Cli::command();
         let visible: BTreeSet<&str> =
             command.get_subcommands().filter(|subcommand| !subcommand.is_hide_set()).map(Command::get_name).collect();
-        let listed: Vec<&str> = COMMAND_GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
+        let listed: Vec<&str> = listed_commands().collect();
         assert_eq!(
             listed.iter().copied().collect::<BTreeSet<_>>(),
             visible,

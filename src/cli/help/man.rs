@@ -4,7 +4,7 @@ use super::groups;
 use crate::error::{CliError, CliErrorKind, Exit};
 use clap_mangen::Man;
 use std::io::Write;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// Write the manual pages
 #[derive(Debug, clap::Args)]
@@ -22,28 +22,34 @@ pub struct ManArgs {
 pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError> {
     command.build();
     if let Some(dir) = &args.out {
-        std::fs::create_dir_all(dir)
-            .and_then(|()| clap_mangen::generate_to(command.clone(), dir))
-            .and_then(|()| std::fs::write(dir.join("hafen.1"), main_page(&command)?))
-            .map_err(|e| {
-                CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {e}", dir.display()))
-            })?;
+        write_all_pages(&command, dir).map_err(|error| {
+            CliError::new(CliErrorKind::CouldNotTell, format!("failed to write `{}`: {error}", dir.display()))
+        })?;
         return Ok(Exit::Ok);
     }
     let text = match &args.command {
         None => main_page(&command)?,
-        Some(name) => {
-            let page = command
-                .find_subcommand(name)
-                .ok_or_else(|| CliError::usage(format!("no command `{name}`")).hint("`hafen --help` lists them"))?;
-            let mut text = Vec::new();
-            Man::new(page.clone()).render(&mut text)?;
-            text
-        }
+        Some(name) => subcommand_page(&command, name)?,
     };
     // Write directly to stdout: the colour filter is for terminal output and would change roff.
     std::io::stdout().write_all(&text)?;
     Ok(Exit::Ok)
+}
+
+fn write_all_pages(command: &clap::Command, dir: &Path) -> std::io::Result<()> {
+    std::fs::create_dir_all(dir)?;
+    clap_mangen::generate_to(command.clone(), dir)?;
+    // Replace the generated main page, which does not group the commands.
+    std::fs::write(dir.join("hafen.1"), main_page(command)?)
+}
+
+fn subcommand_page(command: &clap::Command, name: &str) -> Result<Vec<u8>, CliError> {
+    let Some(subcommand) = command.find_subcommand(name) else {
+        return Err(CliError::usage(format!("no command `{name}`")).hint("`hafen --help` lists them"));
+    };
+    let mut text = Vec::new();
+    Man::new(subcommand.clone()).render(&mut text)?;
+    Ok(text)
 }
 
 /// The page of hafen itself, with the commands in their groups.
