@@ -7,25 +7,26 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 const RETENTION_MS: u64 = 30 * 24 * 3_600_000;
-/// The most events and changed rows: about 10 MB. A cluster that has more in 30 days remembers fewer days.
+/// The limit for events and changed rows together, about 10 MB. A cluster with more of them remembers fewer days.
 const MAX_HISTORY_ITEMS: usize = 50_000;
 
-/// What has changed up to an entry of the log. It is stored as a line of JSON.
+/// What has changed between the previous delta and an entry of the log. It is stored as a line of JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HistoryDelta {
     pub index: u64,
     pub at_ms: u64,
     pub events: Vec<Event>,
-    /// The marks that have changed, by resource. The oldest moment has all marks.
+    /// The marks that have changed, by resource. The oldest delta has all marks.
     pub marks: BTreeMap<String, Marks>,
 }
 
+/// The deltas of the retention period. Expired deltas are merged into the oldest remaining one.
 #[derive(Default)]
 pub struct History {
     deltas: VecDeque<HistoryDelta>,
     latest_marks: BTreeMap<String, Marks>,
-    /// The weight of all moments but the oldest.
+    /// The number of events and changed rows in all deltas but the oldest.
     item_count: usize,
 }
 
@@ -37,32 +38,43 @@ impl HistoryDelta {
     fn apply_to(&self, all_marks: &mut BTreeMap<String, Marks>) {
         for (name, marks) in &self.marks {
             if marks.is_empty() {
-                all_marks.remove(name)
+                all_marks.remove(name);
             } else {
-                all_marks.insert(name.clone(), marks.clone())
-            };
+                all_marks.insert(name.clone(), marks.clone());
+            }
         }
+    }
+
+    /// The index of the earliest log entry that this delta covers.
+    fn first_index(&self) -> u64 {
+        self.events.first().map_or(self.index, |event| event.index.0)
     }
 }
 
 impl History {
-    /// All moments, the oldest first.
+    /// All deltas, the oldest first.
     pub fn deltas(&self) -> &VecDeque<HistoryDelta> {
         &self.deltas
     }
 
-    /// What differs between the newest moment and these marks.
+    /// The marks that differ from those after the newest delta. A resource that has lost all marks has an empty entry.
     pub fn changed_marks(&self, current_marks: &BTreeMap<String, Marks>) -> BTreeMap<String, Marks> {
-        let changed = current_marks
-            .keys()
-            .chain(self.latest_marks.keys())
-            .filter(|name| current_marks.get(*name) != self.latest_marks.get(*name));
-        changed.map(|name| (name.clone(), current_marks.get(name).cloned().unwrap_or_default())).collect()
+        let mut changed = BTreeMap::new();
+        for name in current_marks.keys().chain(self.latest_marks.keys()) {
+            let marks = current_marks.get(name);
+            if marks != self.latest_marks.get(name) {
+                changed.insert(name.clone(), marks.cloned().unwrap_or_default());
+            }
+        }
+        changed
     }
 
+    /// Appends a delta, and drops the oldest ones that exceed the limits.
     pub fn add(&mut self, delta: HistoryDelta) {
         delta.apply_to(&mut self.latest_marks);
-        self.item_count += if self.deltas.is_empty() { 0 } else { delta.item_count() };
+        if !self.deltas.is_empty() {
+            self.item_count += delta.item_count();
+        }
         let cutoff_ms = delta.at_ms.saturating_sub(RETENTION_MS);
         self.deltas.push_back(delta);
         while self.deltas.get(1).is_some_and(|second| second.at_ms < cutoff_ms || self.item_count > MAX_HISTORY_ITEMS) {
@@ -75,28 +87,43 @@ impl History {
 
     /// Since when a resource has run nowhere.
     pub fn down_since_ms(&self, name: &str) -> Option<u64> {
-        let changes = self.deltas.iter().rev().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?)));
-        changes.take_while(|(_, marks)| !marks.values().any(|mark| mark.serves())).last().map(|(at_ms, _)| at_ms)
+        let mut since_ms = None;
+        for delta in self.deltas.iter().rev() {
+            let Some(marks) = delta.marks.get(name) else { continue };
+            if marks.values().any(|mark| mark.serves()) {
+                break;
+            }
+            since_ms = Some(delta.at_ms);
+        }
+        since_ms
     }
 
-    /// The first time that is shown.
+    /// The earliest time that the history covers.
     pub fn start_ms(&self, now_ms: u64) -> u64 {
         self.deltas.front().map_or(now_ms, |first| first.at_ms).max(now_ms.saturating_sub(RETENTION_MS))
     }
 
-    /// The position of the moment that shows an entry.
+    /// The position of the delta that covers a log entry. None if the entry is older than all deltas.
     pub fn position_of(&self, index: u64) -> Option<usize> {
-        let first_index = |delta: &HistoryDelta| delta.events.first().map_or(delta.index, |event| event.index.0);
-        self.deltas.partition_point(|delta| first_index(delta) <= index).checked_sub(1)
+        self.deltas.partition_point(|delta| delta.first_index() <= index).checked_sub(1)
     }
 
-    /// The cluster as it was, in the rows of today.
+    /// The marks at a past log entry, shown in the rows of the current map.
     pub fn overview_at(&self, index: u64, mut current_map: MapView) -> Result<OverviewView, ApiError> {
-        let not_found = || ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));
-        let position = self.position_of(index).ok_or_else(|| not_found().hint("`hafen events` lists the entries"))?;
-        let (mut marks, delta) = (BTreeMap::new(), &self.deltas[position]);
-        self.deltas.range(..=position).for_each(|delta| delta.apply_to(&mut marks));
-        current_map.nodes.iter_mut().for_each(|node| (node.lost, node.capacity) = (false, None));
+        let Some(position) = self.position_of(index) else {
+            let error = ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));
+            return Err(error.hint("`hafen events` lists the entries"));
+        };
+        let mut marks = BTreeMap::new();
+        for delta in self.deltas.range(..=position) {
+            delta.apply_to(&mut marks);
+        }
+        // The history does not record which nodes were lost, nor how much of their capacity was in use.
+        for node in &mut current_map.nodes {
+            node.lost = false;
+            node.capacity = None;
+        }
+        let delta = &self.deltas[position];
         let verdict = delta.events.last().map(|event| event.text.clone()).unwrap_or_default();
         Ok(OverviewView {
             index: delta.index,

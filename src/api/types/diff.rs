@@ -58,3 +58,14 @@ pub enum ChangeKind {
     Changed,
     Removed,
 }
+
+impl ChangeKind {
+    /// The kind of change between two versions of something, of which at least one exists.
+    pub(crate) fn between<T>(old: Option<T>, new: Option<T>) -> Self {
+        match (old, new) {
+            (None, _) => Self::Added,
+            (Some(_), None) => Self::Removed,
+            (Some(_), Some(_)) => Self::Changed,
+        }
+    }
+}

@@ -178,14 +178,17 @@ impl PlanView {
 
     /// Whether the plan contains what `--fail-on` looks for.
     pub fn does(&self, condition: FailOn) -> bool {
-        let has_impact = |impacts: &[Impact]| self.actions.iter().any(|action| impacts.contains(&action.impact));
         match condition {
-            FailOn::Restart => has_impact(&[Impact::Restart]),
-            FailOn::Move => has_impact(&[Impact::Move, Impact::Migrate]),
+            FailOn::Restart => self.has_impact(&[Impact::Restart]),
+            FailOn::Move => self.has_impact(&[Impact::Move, Impact::Migrate]),
             FailOn::Outage => !self.outages.is_empty(),
-            FailOn::Fence => has_impact(&[Impact::Fence]),
+            FailOn::Fence => self.has_impact(&[Impact::Fence]),
             FailOn::Any => !self.actions.is_empty() || !self.files.is_empty(),
         }
+    }
+
+    fn has_impact(&self, impacts: &[Impact]) -> bool {
+        self.actions.iter().any(|action| impacts.contains(&action.impact))
     }
 }
 

@@ -1,4 +1,4 @@
-//! Tests that the schemas in the repository match the types.
+//! Tests the documents and their schemas.
 
 use super::*;
 use expect_test::expect_file;

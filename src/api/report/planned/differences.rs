@@ -8,48 +8,28 @@
 use crate::types::{Change, ChangeKind, DiffView, FieldChange};
 use hafen_model::text::redact::REDACTED;
 use hafen_model::{ListedField, ListedObject, ManifestListing};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The changes from `old` to `new`. The caller fills in `from` and `to` of the view.
 pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
     let mut view = DiffView::default();
-    let (old_redacted, new_redacted) = (old.redacted(), new.redacted());
-    let empty = BTreeMap::new();
+    let old_redacted = old.redacted();
+    let new_redacted = new.redacted();
     for kind in hafen_model::Kind::ALL {
-        let (old_objects, new_objects) =
-            (old.objects.get(&kind).unwrap_or(&empty), new.objects.get(&kind).unwrap_or(&empty));
-        let mut names: Vec<&String> = old_objects.keys().chain(new_objects.keys()).collect();
-        names.sort_unstable();
-        names.dedup();
+        let objects_of_both = old.objects.get(&kind).into_iter().chain(new.objects.get(&kind));
+        let names: BTreeSet<&String> = objects_of_both.flat_map(BTreeMap::keys).collect();
         for name in names {
             let object = format!("{kind}/{name}");
-            let (old_object, new_object) = (old_objects.get(name), new_objects.get(name));
-            let old = DiffSide { object: old_object, redacted: old_redacted.get(kind, name) };
-            let new = DiffSide { object: new_object, redacted: new_redacted.get(kind, name) };
+            let old = DiffSide { object: old.get(kind, name), redacted: old_redacted.get(kind, name) };
+            let new = DiffSide { object: new.get(kind, name), redacted: new_redacted.get(kind, name) };
             let fields = field_changes(old, new, &object, &mut view.not_compared);
-            let Some(change) = change_kind(old_object.is_some(), new_object.is_some(), !fields.is_empty()) else {
-                continue;
-            };
-            let location = |side: Option<&ListedObject>| side.map(|object| object.at.to_string());
-            view.changes.push(Change {
-                change,
-                object,
-                at: location(new_object),
-                was_at: location(old_object),
-                fields,
-            });
+            let change = ChangeKind::between(old.object, new.object);
+            if change != ChangeKind::Changed || !fields.is_empty() {
+                view.changes.push(Change { change, object, at: new.location(), was_at: old.location(), fields });
+            }
         }
     }
     view
-}
-
-fn change_kind(in_old: bool, in_new: bool, differs: bool) -> Option<ChangeKind> {
-    match (in_old, in_new) {
-        (false, true) => Some(ChangeKind::Added),
-        (true, false) => Some(ChangeKind::Removed),
-        (true, true) if differs => Some(ChangeKind::Changed),
-        (true, true) | (false, false) => None,
-    }
 }
 
 /// A document of one tree, and the same document without its secrets.
@@ -60,43 +40,54 @@ struct DiffSide<'a> {
 }
 
 impl<'a> DiffSide<'a> {
+    fn location(self) -> Option<String> {
+        self.object.map(|object| object.at.to_string())
+    }
+
     fn field(self, path: &str) -> Option<&'a ListedField> {
         self.object?.fields.get(path)
     }
+
     fn redacted_value(self, path: &str) -> Option<&'a str> {
         self.redacted?.fields.get(path).map(|field| field.value.as_str())
     }
+
     fn paths(self) -> impl Iterator<Item = &'a String> {
         self.object.into_iter().flat_map(|object| object.fields.keys())
     }
 }
 
+/// The fields of a document that differ. Those that cannot be compared are added to `not_compared` instead.
 fn field_changes(
     old: DiffSide<'_>,
     new: DiffSide<'_>,
     object: &str,
     not_compared: &mut Vec<String>,
 ) -> Vec<FieldChange> {
-    let mut paths: Vec<&String> = old.paths().chain(new.paths()).collect();
-    paths.sort_unstable();
-    paths.dedup();
+    let paths: BTreeSet<&String> = old.paths().chain(new.paths()).collect();
     let mut changes = Vec::new();
     for path in paths {
-        let (old_field, new_field) = (old.field(path), new.field(path));
-        let differs = old_field.map(|field| &field.value) != new_field.map(|field| &field.value);
-        // Apart from hidden secrets both values are equal.
-        let is_incomparable = old_field.is_some_and(|old_field| {
-            old_field.value.contains(REDACTED) && new.redacted_value(path) == Some(&old_field.value)
-        });
-        if differs && is_incomparable {
+        let old_field = old.field(path);
+        let new_field = new.field(path);
+        if old_field.map(|field| &field.value) == new_field.map(|field| &field.value) {
+            continue;
+        }
+        // If the values differ only where the old one hides a secret, it is unknown whether the field has changed.
+        if let Some(old_field) = old_field
+            && old_field.value.contains(REDACTED)
+            && new.redacted_value(path) == Some(&old_field.value)
+        {
             not_compared.push(format!("{object} {path}"));
             continue;
         }
-        let Some(change) = change_kind(old_field.is_some(), new_field.is_some(), differs) else { continue };
-        let redacted_text = |side: DiffSide<'_>| side.redacted_value(path).map(str::to_owned);
-        let location = |side: Option<&ListedField>| side.map(|field| field.at.to_string());
-        let (path, from, to) = (path.clone(), redacted_text(old), redacted_text(new));
-        changes.push(FieldChange { change, path, from, to, at: location(new_field), was_at: location(old_field) });
+        changes.push(FieldChange {
+            change: ChangeKind::between(old_field, new_field),
+            path: path.clone(),
+            from: old.redacted_value(path).map(str::to_owned),
+            to: new.redacted_value(path).map(str::to_owned),
+            at: new_field.map(|field| field.at.to_string()),
+            was_at: old_field.map(|field| field.at.to_string()),
+        });
     }
     changes
 }

@@ -1,9 +1,11 @@
-//! How a spec would change the rendered files on each node. No secret is opened for this.
+//! How a spec would change the rendered files on each node. No secret is decrypted for this.
 
 use crate::types::{ChangeKind, FileChange};
-use hafen_files::{RenderContext, RenderedFile, RenderedFiles, Renderer, sample_placements, secret_placeholders};
+use hafen_files::{
+    RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, sample_placements, secret_placeholders,
+};
 use hafen_model::text::redact::SecretRedactor;
-use hafen_model::{FileSetId, FileSets, NodeId, Role, ServicePlacements, Spec};
+use hafen_model::{FileSet, FileSetId, FileSets, NodeId, Role, ServicePlacements, Spec};
 use hafen_plan as plan;
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,7 +22,7 @@ pub fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
     hafen_state::resource_placements_of(placed, |_, _| true)
 }
 
-/// Renders the sets of a spec for people.
+/// Renders the file sets of a spec for display, with placeholders for their secrets.
 pub struct FilePreview<'a> {
     file_sets: &'a FileSets,
     renderer: Renderer,
@@ -38,118 +40,173 @@ impl<'a> FilePreview<'a> {
         }
     }
 
-    /// The files of a set on a node, and the role that they are for. None: the node does not get them.
-    pub fn render(
-        &self,
-        id: &FileSetId,
-        node: &NodeId,
-    ) -> Option<(Role, Result<RenderedFiles, hafen_files::TemplateError>)> {
+    /// The files of a set on a node, and the role that they are for. None if the node does not get them.
+    pub fn render(&self, id: &FileSetId, node: &NodeId) -> Option<(Role, Result<RenderedFiles, TemplateError>)> {
         let file_set = self.file_sets.sets.get(id).filter(|file_set| file_set.eligible_nodes.contains_key(node))?;
         let primary = id.resource().and_then(|resource| self.placements.get(resource)?.node.as_ref());
         let role = if file_set.promotable && primary == Some(node) { Role::Promoted } else { file_set.roles()[0] };
-        Some((
-            role,
-            self.renderer.render(
-                id,
-                RenderContext {
-                    node,
-                    role,
-                    placements: &self.sample_placements,
-                    secrets: &secret_placeholders(file_set),
-                },
-            ),
-        ))
+        let secrets = secret_placeholders(file_set);
+        let context = RenderContext { node, role, placements: &self.sample_placements, secrets: &secrets };
+        Some((role, self.renderer.render(id, context)))
+    }
+
+    /// The files of a set on a node. Empty if the node does not get them.
+    fn files_on(&self, id: &FileSetId, node: &NodeId) -> Result<RenderedFiles, TemplateError> {
+        match self.render(id, node) {
+            Some((_, files)) => files,
+            None => Ok(RenderedFiles::new()),
+        }
     }
 }
 
-/// The changed files, and warnings about those that are not known.
-pub fn file_changes(spec: &Spec, state: &State) -> (Vec<FileChange>, Vec<String>) {
-    let (old, new) = (&state.spec().map(|old| Arc::clone(&old.files)).unwrap_or_default(), &spec.files);
-    if old.is_empty() && new.is_empty() {
-        return Default::default();
+/// How a spec would change the rendered files.
+#[derive(Debug, Default)]
+pub(super) struct FileChanges {
+    pub changes: Vec<FileChange>,
+    /// Why the changes of some file sets are unknown.
+    pub warnings: BTreeSet<String>,
+}
+
+/// Compares the files of the target with those of `spec`.
+pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
+    let old_sets = state.spec().map(|target| Arc::clone(&target.files)).unwrap_or_default();
+    let new_sets = &spec.files;
+    let mut result = FileChanges::default();
+    if old_sets.is_empty() && new_sets.is_empty() {
+        return result;
     }
     let assigned = state.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to));
-    let (before, after) = (hafen_state::resource_placements_of(assigned, |_, _| true), planned_placements(spec, state));
-    let placement_changes = before != after;
-    let (before, after) = (FilePreview::new(old, before), FilePreview::new(new, after));
-    let (mut changes, mut warnings) = (Vec::new(), BTreeSet::new());
-    for id in old.sets.keys().chain(new.sets.keys()).collect::<BTreeSet<_>>() {
-        let versions = [old.sets.get(id), new.sets.get(id)];
-        let differs = versions[0].map(|file_set| file_set.stamp) != versions[1].map(|file_set| file_set.stamp);
+    let old = FilePreview::new(&old_sets, hafen_state::resource_placements_of(assigned, |_, _| true));
+    let new = FilePreview::new(new_sets, planned_placements(spec, state));
+    // Templates can refer to the nodes of resources, so a move may change files of an unchanged set.
+    let placements_differ = old.placements != new.placements;
+
+    let ids: BTreeSet<&FileSetId> = old_sets.sets.keys().chain(new_sets.sets.keys()).collect();
+    for id in ids {
+        let old_set = old_sets.sets.get(id);
+        let set_differs = old_set.map(|set| set.stamp) != new_sets.sets.get(id).map(|set| set.stamp);
         // An exported state has no templates.
-        if versions[0].is_some_and(|file_set| file_set.parts.is_empty()) {
-            warnings.extend(differs.then(|| format!("the files of {id} may change; only the cluster can show how")));
-            continue;
-        }
-        let mut nodes_by_change: BTreeMap<(String, [Option<RenderedFile>; 2]), Vec<String>> = BTreeMap::new();
-        let eligible_nodes: BTreeSet<&NodeId> =
-            versions.iter().flatten().flat_map(|file_set| file_set.eligible_nodes.keys()).collect();
-        for node in eligible_nodes.into_iter().filter(|_| differs || placement_changes) {
-            match [&before, &after]
-                .map(|preview| preview.render(id, node).map_or(Ok(RenderedFiles::new()), |(_, files)| files))
-            {
-                [Ok(old_files), Ok(new_files)] => {
-                    for path in old_files
-                        .keys()
-                        .chain(new_files.keys().filter(|path| !old_files.contains_key(*path)))
-                        .filter(|path| old_files.get(*path) != new_files.get(*path))
-                    {
-                        nodes_by_change
-                            .entry((path.clone(), [old_files.get(path).cloned(), new_files.get(path).cloned()]))
-                            .or_default()
-                            .push(node.to_string());
-                    }
-                }
-                [_, Err(error)] | [Err(error), _] => _ = warnings.insert(error.to_string()),
+        if old_set.is_some_and(|set| set.parts.is_empty()) {
+            if set_differs {
+                result.warnings.insert(format!("the files of {id} may change; only the cluster can show how"));
             }
+        } else if set_differs || placements_differ {
+            let comparison = SetComparison { id, old: &old, new: &new };
+            result.changes.extend(comparison.changes(&mut result.warnings));
         }
-        let part_params = versions.iter().flatten().flat_map(|file_set| &file_set.parts).map(|part| &part.params);
-        let referenced_services = [&before, &after].map(|preview| {
-            preview.renderer.take_reads().services.into_iter().filter_map(|name| preview.file_sets.services.get(&name))
-        });
-        let params =
-            part_params.chain(referenced_services.into_iter().flatten().map(|service| &service.params)).flatten();
-        let secrets = SecretRedactor::from_fields(params.map(|(name, text)| (name.as_str(), text.as_str())));
-        let first_change_index = changes.len();
-        for ((path, [old_file, new_file]), nodes) in nodes_by_change {
-            let change = if old_file.is_none() {
-                ChangeKind::Added
-            } else if new_file.is_none() {
-                ChangeKind::Removed
-            } else {
-                ChangeKind::Changed
-            };
-            let adopts = versions[1]
-                .is_some_and(|file_set| file_set.files().any(|(file_path, file)| *file_path == path && file.adopt));
-            let adoption_note =
-                (adopts && old_file.is_none()).then(|| "~ a file that lies there is replaced, and kept".to_owned());
-            let changed = new_file.map(|new_file| diff_lines(old_file.as_ref(), &new_file)).unwrap_or_default();
-            let lines: Vec<String> =
-                adoption_note.into_iter().chain(changed.iter().map(|line| secrets.redact_field("", line))).collect();
-            let is_same_change =
-                |other: &&mut FileChange| (&other.path, other.change, &other.lines) == (&path, change, &lines);
-            match changes[first_change_index..].iter_mut().find(is_same_change) {
+    }
+    result
+}
+
+/// The old and the new version of one file set.
+struct SetComparison<'a> {
+    id: &'a FileSetId,
+    old: &'a FilePreview<'a>,
+    new: &'a FilePreview<'a>,
+}
+
+/// The two versions of a file on one node. None means that the file does not exist.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct FileVersions {
+    path: String,
+    old: Option<RenderedFile>,
+    new: Option<RenderedFile>,
+}
+
+impl SetComparison<'_> {
+    /// One change for each file and diff, with all nodes that have this diff. Templates that fail add a warning.
+    fn changes(&self, warnings: &mut BTreeSet<String>) -> Vec<FileChange> {
+        let nodes_by_versions = self.differing_files(warnings);
+        let redactor = self.take_redactor();
+        let mut changes: Vec<FileChange> = Vec::new();
+        for (FileVersions { path, old, new }, nodes) in nodes_by_versions {
+            let change = ChangeKind::between(old.as_ref(), new.as_ref());
+            let mut lines = Vec::new();
+            if old.is_none() && self.adopts(&path) {
+                lines.push("~ a file that lies there is replaced, and kept".to_owned());
+            }
+            if let Some(new) = &new {
+                lines.extend(diff_lines(old.as_ref(), new).iter().map(|line| redactor.redact_field("", line)));
+            }
+            // Files that differ between nodes may still change in the same way.
+            match changes.iter_mut().find(|other| other.path == path && other.change == change && other.lines == lines)
+            {
                 Some(other) => {
                     other.nodes.extend(nodes);
                     other.nodes.sort();
                 }
-                None => changes.push(FileChange { change, path, of: id.to_string(), nodes, lines }),
+                None => changes.push(FileChange { change, path, of: self.id.to_string(), nodes, lines }),
             }
         }
+        changes
     }
-    (changes, warnings.into_iter().collect())
+
+    /// The versions of the set that exist.
+    fn versions(&self) -> impl Iterator<Item = &FileSet> {
+        [self.old, self.new].into_iter().filter_map(|preview| preview.file_sets.sets.get(self.id))
+    }
+
+    /// Renders both versions on every node, and returns the files that differ, each with its nodes.
+    fn differing_files(&self, warnings: &mut BTreeSet<String>) -> BTreeMap<FileVersions, Vec<String>> {
+        let nodes: BTreeSet<&NodeId> = self.versions().flat_map(|set| set.eligible_nodes.keys()).collect();
+        let mut nodes_by_versions: BTreeMap<FileVersions, Vec<String>> = BTreeMap::new();
+        for node in nodes {
+            let (old_files, new_files) = match (self.old.files_on(self.id, node), self.new.files_on(self.id, node)) {
+                (Ok(old_files), Ok(new_files)) => (old_files, new_files),
+                (_, Err(error)) | (Err(error), _) => {
+                    warnings.insert(error.to_string());
+                    continue;
+                }
+            };
+            let paths: BTreeSet<&String> = old_files.keys().chain(new_files.keys()).collect();
+            for path in paths {
+                let old = old_files.get(path);
+                let new = new_files.get(path);
+                if old != new {
+                    let versions = FileVersions { path: path.clone(), old: old.cloned(), new: new.cloned() };
+                    nodes_by_versions.entry(versions).or_default().push(node.to_string());
+                }
+            }
+        }
+        nodes_by_versions
+    }
+
+    /// Hides the secret parameters of the set, and of the services that its templates have read. It must be called
+    /// after rendering, and resets the record of what was read.
+    fn take_redactor(&self) -> SecretRedactor {
+        let mut params = Vec::new();
+        for part in self.versions().flat_map(|set| &set.parts) {
+            params.extend(&part.params);
+        }
+        for preview in [self.old, self.new] {
+            for name in preview.renderer.take_reads().services {
+                if let Some(service) = preview.file_sets.services.get(&name) {
+                    params.extend(&service.params);
+                }
+            }
+        }
+        SecretRedactor::from_fields(params.into_iter().map(|(name, value)| (name.as_str(), value.as_str())))
+    }
+
+    /// Whether the new version replaces a file at this path that hafen did not write.
+    fn adopts(&self, path: &str) -> bool {
+        let Some(set) = self.new.file_sets.sets.get(self.id) else { return false };
+        set.files().any(|(file_path, file)| file_path == path && file.adopt)
+    }
 }
 
-fn diff_lines(old_file: Option<&RenderedFile>, new_file: &RenderedFile) -> Vec<String> {
-    let access_change = old_file
-        .filter(|old_file| old_file.owner_and_mode() != new_file.owner_and_mode())
-        .map(|old_file| format!("~ {} -> {}", old_file.owner_and_mode(), new_file.owner_and_mode()));
-    let diff = similar::TextDiff::configure()
-        .timeout(DIFF_TIMEOUT)
-        .diff_lines(old_file.map_or("", |old_file| &old_file.text), new_file.text.as_str());
-    let changed = diff.iter_all_changes().filter(|line| line.tag() != similar::ChangeTag::Equal);
-    access_change
-        .into_iter()
-        .chain(changed.map(|line| format!("{} {}", line.tag(), line.value().trim_end_matches('\n'))))
-        .collect()
+/// The change of owner and mode (`~`), followed by the removed (`-`) and added (`+`) lines.
+fn diff_lines(old: Option<&RenderedFile>, new: &RenderedFile) -> Vec<String> {
+    let mut lines = Vec::new();
+    if let Some(old) = old
+        && old.owner_and_mode() != new.owner_and_mode()
+    {
+        lines.push(format!("~ {} -> {}", old.owner_and_mode(), new.owner_and_mode()));
+    }
+    let old_text = old.map_or("", |old| &old.text);
+    let diff = similar::TextDiff::configure().timeout(DIFF_TIMEOUT).diff_lines(old_text, new.text.as_str());
+    for line in diff.iter_all_changes().filter(|line| line.tag() != similar::ChangeTag::Equal) {
+        lines.push(format!("{} {}", line.tag(), line.value().trim_end_matches('\n')));
+    }
+    lines
 }

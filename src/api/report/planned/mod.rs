@@ -9,7 +9,7 @@ pub mod file_changes;
 pub mod simulation;
 
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
-use hafen_model::{InstanceId, Kind, PlanId, Reason, ResourceId, Role, Spec};
+use hafen_model::{Kind, PlanId, Reason, Resource, ResourceId, Role, Spec};
 use hafen_plan::{
     self as plan, Assignment, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, TimeEstimate,
 };
@@ -18,35 +18,33 @@ use std::collections::BTreeSet;
 
 /// The actions and the outages that a spec would cause.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
-    let (id, mut prepared_state) = (plan_id(spec, state), state.clone());
-    prepared_state.preview_target_change(spec);
-    let state = &prepared_state;
-    let builder = PlanViewBuilder { spec, state };
-    let plan::Prediction { actions, outages } = plan::predict_with_outages(spec, state);
-    let touched: BTreeSet<&ResourceId> =
-        actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
-    let (untouched, unchanged) = builder.untouched_resources(&touched);
-    let (files, mut warnings) = file_changes::file_changes(spec, state);
-    warnings.extend(super::guests::change_notes(spec, state));
-    PlanView {
-        files,
-        warnings,
+    let id = plan_id(spec, state);
+    let mut state = state.clone();
+    state.preview_target_change(spec);
+    let builder = PlanViewBuilder { spec, state: &state };
+    let plan::Prediction { actions, outages } = plan::predict_with_outages(spec, &state);
+    let files = file_changes::file_changes(spec, &state);
+    let mut view = PlanView {
+        files: files.changes,
+        warnings: files.warnings.into_iter().chain(super::guests::change_notes(spec, &state)).collect(),
         id: Some(id.to_string()),
         from: state.target.as_ref().map(|target| target.revision.to_string()),
         actions: actions.iter().map(|action| builder.action_view(action)).collect(),
         outages: outages.iter().map(|outage| builder.outage_view(outage)).collect(),
-        untouched,
-        unchanged,
         unplaced: builder.unplaced_instances(),
         ..PlanView::default()
-    }
+    };
+    builder.add_resources_without_actions(&mut view, &actions);
+    view
 }
 
-/// The plan that follows from commands.
+/// The plan that would follow if these commands were committed at `at_ms`.
 pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<PlanView, Refusal> {
     let mut state = before.clone();
     let (results, _) = state.apply(hafen_model::LogIndex(before.index.0 + 1), &Entry { at_ms, commands });
-    results.into_iter().try_for_each(|result| result.map(drop))?;
+    for result in results {
+        result?;
+    }
     // A rollback changes the target, and is planned like a push.
     let base_state = if state.target == before.target { &state } else { before };
     Ok(state.spec().map(|spec| plan_view(spec, base_state)).unwrap_or_default())
@@ -63,9 +61,10 @@ struct PlanViewBuilder<'a> {
 }
 
 impl PlanViewBuilder<'_> {
+    /// Where a document is in the new manifests or, if they remove it, in those of the target.
     fn location(&self, kind: Kind, name: &str) -> Option<String> {
-        let old_origin = || self.state.spec().and_then(|old_origin| old_origin.origin(kind, name));
-        self.spec.origin(kind, name).or_else(old_origin).map(ToString::to_string)
+        let origin = self.spec.origin(kind, name).or_else(|| self.state.spec()?.origin(kind, name))?;
+        Some(origin.to_string())
     }
 
     fn action_view(&self, action: &PredictedAction) -> PlannedAction {
@@ -98,14 +97,14 @@ impl PlanViewBuilder<'_> {
     }
 
     fn action_reason(&self, action: &PredictedAction) -> String {
-        let resource = action.instance.as_ref().and_then(|instance| self.spec.resources.get(&instance.resource));
-        let is_node_lost = matches!(action.reason, Reason::NodeLost { .. });
-        match resource {
-            Some(resource) if resource.migratable && action.kind == PredictedKind::Move && !is_node_lost => {
-                format!("{}; stopped and started: a live migration is not possible now", action.reason)
-            }
-            Some(_) | None => action.reason.to_string(),
+        if action.kind == PredictedKind::Move
+            && !matches!(action.reason, Reason::NodeLost { .. })
+            && let Some(instance) = &action.instance
+            && self.spec.resources.get(&instance.resource).is_some_and(|resource| resource.migratable)
+        {
+            return format!("{}; stopped and started: a live migration is not possible now", action.reason);
         }
+        action.reason.to_string()
     }
 
     fn outage_view(&self, outage: &PredictedOutage) -> OutageView {
@@ -119,43 +118,40 @@ impl PlanViewBuilder<'_> {
         }
     }
 
-    /// The changed resources for which nothing is done, and the number of unchanged resources.
-    fn untouched_resources(&self, touched: &BTreeSet<&ResourceId>) -> (Vec<Untouched>, u32) {
-        let (mut untouched, mut unchanged) = (Vec::new(), 0);
-        let Some(old_spec) = self.state.spec() else { return (untouched, unchanged) };
-        for (name, new_resource) in self.spec.resources.iter().filter(|(name, _)| !touched.contains(name)) {
-            let Some(old_resource) = old_spec.resources.get(name) else { continue };
-            // Ignore `rank`, the position of the document among the others: a new position is not a change of the
-            // resource.
-            let has_same_extras = old_spec.has_same_extras(self.spec, name);
-            if has_same_extras
-                && (hafen_model::Resource { rank: new_resource.rank, ..old_resource.clone() }) == *new_resource
-            {
-                unchanged += 1;
+    /// Lists the changed resources that have no action, and counts the unchanged ones.
+    fn add_resources_without_actions(&self, view: &mut PlanView, actions: &[PredictedAction]) {
+        let Some(old_spec) = self.state.spec() else { return };
+        let with_actions: BTreeSet<&ResourceId> =
+            actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
+        for (name, new) in self.spec.resources.iter().filter(|(name, _)| !with_actions.contains(name)) {
+            let Some(old) = old_spec.resources.get(name) else { continue };
+            // `rank` is the position of the document among the others. A new position is not a change of the resource.
+            if old_spec.has_same_extras(self.spec, name) && (Resource { rank: new.rank, ..old.clone() }) == *new {
+                view.unchanged += 1;
                 continue;
             }
-            let is_running = self.state.claims.keys().any(|key| &key.instance.resource == name);
-            let reason = match () {
-                () if !is_running => "it does not run",
-                () if !new_resource.managed || new_resource.maintenance => {
-                    "it is left alone: unmanaged or in maintenance"
-                }
-                () if self
-                    .state
-                    .claims_of(name)
-                    .any(|(key, _)| self.state.are_files_unmanaged(self.spec, &name.into(), &key.node)) =>
-                {
-                    "it is in maintenance: the change takes effect when that ends"
-                }
-                () if !old_resource.has_same_agent_and_params(new_resource) => {
-                    "`hafen why` shows why it is not restarted"
-                }
-                () => "the change does not concern its agent",
-            };
-            let at = self.location(Kind::Resource, name.as_str());
-            untouched.push(Untouched { resource: name.to_string(), reason: reason.to_owned(), at });
+            view.untouched.push(Untouched {
+                resource: name.to_string(),
+                reason: self.reason_for_no_action(name, old, new).to_owned(),
+                at: self.location(Kind::Resource, name.as_str()),
+            });
         }
-        (untouched, unchanged)
+    }
+
+    /// Why a resource needs no action although its manifest has changed.
+    fn reason_for_no_action(&self, name: &ResourceId, old: &Resource, new: &Resource) -> &'static str {
+        let state = self.state;
+        if state.claims_of(name).next().is_none() {
+            "it does not run"
+        } else if !new.managed || new.maintenance {
+            "it is left alone: unmanaged or in maintenance"
+        } else if state.claims_of(name).any(|(key, _)| state.are_files_unmanaged(self.spec, &name.into(), &key.node)) {
+            "it is in maintenance: the change takes effect when that ends"
+        } else if !old.has_same_agent_and_params(new) {
+            "`hafen why` shows why it is not restarted"
+        } else {
+            "the change does not concern its agent"
+        }
     }
 
     /// The instances that would have no node at all under the new spec, or be promoted nowhere.
@@ -170,27 +166,32 @@ impl PlanViewBuilder<'_> {
     }
 }
 
-/// The instances without a node, and the resources that run and are promoted nowhere. `at` returns the place of a
-/// resource in the manifests.
+/// The instances without a node, and the resources that run and are promoted nowhere. `location_of` returns
+/// where a resource is in the manifests.
 pub fn unplaced_instances(
     spec: &Spec,
     state: &State,
     assignment: &Assignment,
     location_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<Unplaced> {
-    let unplaced_view = |(instance, reason): (&InstanceId, &Reason)| Unplaced {
-        instance: instance.to_string(),
-        reason: reason.to_string(),
-        at: location_of(instance.resource.as_str()),
-        role: None,
-    };
-    let unpromoted = plan::unpromoted_resources(spec, state, assignment).into_iter().map(|entry| Unplaced {
-        instance: entry.resource.to_string(),
-        reason: entry.reason,
-        at: location_of(entry.resource.as_str()),
-        role: Some(Role::Promoted),
-    });
-    plan::unplaced_instances(assignment).into_iter().map(unplaced_view).chain(unpromoted).collect()
+    let mut unplaced = Vec::new();
+    for (instance, reason) in plan::unplaced_instances(assignment) {
+        unplaced.push(Unplaced {
+            instance: instance.to_string(),
+            reason: reason.to_string(),
+            at: location_of(instance.resource.as_str()),
+            role: None,
+        });
+    }
+    for unpromoted in plan::unpromoted_resources(spec, state, assignment) {
+        unplaced.push(Unplaced {
+            instance: unpromoted.resource.to_string(),
+            reason: unpromoted.reason,
+            at: location_of(unpromoted.resource.as_str()),
+            role: Some(Role::Promoted),
+        });
+    }
+    unplaced
 }
 
 pub(crate) fn estimate_view(estimate: TimeEstimate) -> EstimateView {

@@ -1,22 +1,28 @@
 //! Converts the results of `whatif` to the documents of `-o json`.
 
 use crate::types::{BarView, HomeView, HomelessView, LackView, QuorumView, SimulationView, StoryLine, StoryWord};
-use hafen_model::{Kind, Reason, Spec};
+use hafen_model::{Kind, Spec};
 use hafen_plan::StepKind;
+use hafen_state::ClaimKey;
 use hafen_whatif::{
-    RunningResources, Shortfall, SimulationEvent, SimulationEventKind, SimulationResult, UnplacedResource,
+    PlacementBlocker, RunningResources, Shortfall, SimulationEvent, SimulationEventKind, SimulationResult,
+    UnplacedResource,
 };
+use std::fmt::Display;
 
 /// What happens, step by step, and how it ends.
 pub fn simulation_view(
     spec: &Spec,
     steps: &[Vec<SimulationEvent>],
     before: &RunningResources,
-    ending: &SimulationResult,
+    result: &SimulationResult,
 ) -> SimulationView {
-    let story = steps.iter().zip(1..).flat_map(|(event, step)| event.iter().map(move |event| (step, event)));
+    let mut story = Vec::new();
+    for (step, events) in (1..).zip(steps) {
+        story.extend(events.iter().map(|event| story_line(spec, step, event)));
+    }
     let mut placements = Vec::new();
-    for (resource, nodes) in &ending.running.0 {
+    for (resource, nodes) in &result.running.0 {
         placements.extend(nodes.iter().map(|(node, role)| HomeView {
             resource: resource.to_string(),
             node: node.to_string(),
@@ -25,17 +31,17 @@ pub fn simulation_view(
         }));
     }
     SimulationView {
-        story: story.map(|(step, event)| story_line(spec, step, event)).collect(),
+        story,
         quorum: QuorumView {
-            kept: ending.connectivity.has_quorum,
-            votes: ending.connectivity.votes.0 as u32,
-            of: ending.connectivity.votes.1 as u32,
+            kept: result.connectivity.has_quorum,
+            votes: result.connectivity.votes.0 as u32,
+            of: result.connectivity.votes.1 as u32,
         },
-        fenced: ending.fenced.iter().map(ToString::to_string).collect(),
+        fenced: result.fenced.iter().map(ToString::to_string).collect(),
         homes: placements,
-        homeless: ending.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
-        homeless_before: ending.never_placed.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
-        notes: ending.unset_attributes.iter().map(|(name, location)| unset_attribute_note(name, location)).collect(),
+        homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        homeless_before: result.never_placed.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        notes: result.unset_attributes.iter().map(|(name, location)| unset_attribute_note(name, location)).collect(),
         ..SimulationView::default()
     }
 }
@@ -44,6 +50,7 @@ fn unset_attribute_note(name: &str, location: &str) -> String {
     format!("no label or agent sets `{name}`, which Location {location} asks for: `--attribute {name}=VALUE@NODE` does")
 }
 
+/// A resource that lacks a node, with what keeps it from running.
 pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
     HomelessView {
         resource: unplaced.resource.to_string(),
@@ -53,85 +60,76 @@ pub fn unplaced_view(spec: &Spec, unplaced: &UnplacedResource) -> HomelessView {
             Shortfall::NotPromoted => LackView::NotPromoted,
         },
         at: spec.origin(Kind::Resource, unplaced.resource.as_str()).map(ToString::to_string),
-        bars: unplaced
-            .blockers
-            .iter()
-            .map(|blocker| BarView {
-                node: blocker.node.as_ref().map(ToString::to_string),
-                why: blocker.reason.clone(),
-                at: blocker.origin.as_ref().map(ToString::to_string),
-                hint: blocker.hint.clone(),
-            })
-            .collect(),
+        bars: unplaced.blockers.iter().map(blocker_view).collect(),
+    }
+}
+
+fn blocker_view(blocker: &PlacementBlocker) -> BarView {
+    BarView {
+        node: blocker.node.as_ref().map(ToString::to_string),
+        why: blocker.reason.clone(),
+        at: blocker.origin.as_ref().map(ToString::to_string),
+        hint: blocker.hint.clone(),
     }
 }
 
 fn story_line(spec: &Spec, step: u32, event: &SimulationEvent) -> StoryLine {
-    let location_of = |name: &str| spec.origin(Kind::Resource, name).map(ToString::to_string);
-    let new_line = |kind: StoryWord, object: String, reason: String| StoryLine {
-        step,
-        round: event.round,
-        what: kind,
-        object,
-        node: None,
-        reason,
-        at: None,
-    };
-    match &event.kind {
-        SimulationEventKind::Fault(fault) => new_line(StoryWord::Fault, fault.to_string(), String::new()),
-        SimulationEventKind::FaultIgnored(fault, reason) => {
-            new_line(StoryWord::Nothing, fault.to_string(), reason.clone())
-        }
+    StoryLine { step, round: event.round, ..describe_event(spec, &event.kind) }
+}
+
+/// The line for an event, without its step and round.
+fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
+    match event {
+        SimulationEventKind::Fault(fault) => line(StoryWord::Fault, fault, ""),
+        SimulationEventKind::FaultIgnored(fault, reason) => line(StoryWord::Nothing, fault, reason),
         SimulationEventKind::CutOff { node } => {
-            new_line(StoryWord::CutOff, node.to_string(), "the majority does not hear it; it stops what it runs".into())
+            line(StoryWord::CutOff, node, "the majority does not hear it; it stops what it runs")
         }
-        SimulationEventKind::Reconnected { node } => {
-            new_line(StoryWord::Heard, node.to_string(), "it is heard again".into())
+        SimulationEventKind::Reconnected { node } => line(StoryWord::Heard, node, "it is heard again"),
+        SimulationEventKind::QuorumLost { votes, voters } => {
+            let reason = format!("{votes} of {voters} voters hear each other; it takes {}", voters / 2 + 1);
+            line(StoryWord::QuorumLost, "the cluster", reason)
         }
-        SimulationEventKind::QuorumLost { votes: remaining, voters: total } => {
-            let reason = format!("{remaining} of {total} voters hear each other; it takes {}", total / 2 + 1);
-            new_line(StoryWord::QuorumLost, "the cluster".into(), reason)
-        }
-        SimulationEventKind::QuorumRestored => {
-            new_line(StoryWord::QuorumBack, "the cluster".into(), "a majority is back".into())
-        }
-        SimulationEventKind::Fenced { node, devices, executor: by, reason } => {
+        SimulationEventKind::QuorumRestored => line(StoryWord::QuorumBack, "the cluster", "a majority is back"),
+        SimulationEventKind::Fenced { node, devices, executor, reason } => {
             let devices: Vec<&str> = devices.iter().map(|device| device.as_str()).collect();
-            let description = format!("with {}: {reason}", devices.join(" and "));
-            StoryLine { node: Some(by.to_string()), ..new_line(StoryWord::Fence, node.to_string(), description) }
+            let reason = format!("with {}: {reason}", devices.join(" and "));
+            StoryLine { node: Some(executor.to_string()), ..line(StoryWord::Fence, node, reason) }
         }
         SimulationEventKind::WatchdogExpired { node } => {
-            new_line(StoryWord::RunOut, node.to_string(), "its watchdog has reset it, and its lease is over".into())
+            line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
         }
-        SimulationEventKind::StepDone { kind, key, reason } => {
-            let story_word = match kind {
-                StepKind::Start => StoryWord::Start,
-                StepKind::Stop => StoryWord::Stop,
-                StepKind::Promote => StoryWord::Promote,
-                StepKind::Demote => StoryWord::Demote,
-                StepKind::Reload => StoryWord::Reload,
-                StepKind::MigrateTo => StoryWord::Leave,
-                StepKind::MigrateFrom => StoryWord::Arrive,
-                StepKind::Fence { .. } => StoryWord::Fence,
-                StepKind::Probe | StepKind::Notify { .. } => StoryWord::Nothing,
-            };
-            StoryLine {
-                node: Some(key.node.to_string()),
-                at: location_of(key.instance.resource.as_str()),
-                ..new_line(story_word, key.instance.to_string(), reason_text(reason))
-            }
+        SimulationEventKind::StepDone { kind, key, reason } => instance_line(spec, step_word(kind), key, reason),
+        SimulationEventKind::StepFailed { operation, key } => {
+            instance_line(spec, StoryWord::Fail, key, format!("its {operation} fails"))
         }
-        SimulationEventKind::StepFailed { operation, key } => StoryLine {
-            node: Some(key.node.to_string()),
-            at: location_of(key.instance.resource.as_str()),
-            ..new_line(StoryWord::Fail, key.instance.to_string(), format!("its {operation} fails"))
-        },
-        SimulationEventKind::NeverSettles => {
-            new_line(StoryWord::NoEnd, "the cluster".into(), "does not come to rest".into())
-        }
+        SimulationEventKind::NeverSettles => line(StoryWord::NoEnd, "the cluster", "does not come to rest"),
     }
 }
 
-fn reason_text(reason: &Reason) -> String {
-    reason.to_string()
+fn line(what: StoryWord, object: impl Display, reason: impl Display) -> StoryLine {
+    StoryLine { step: 0, round: 0, what, object: object.to_string(), node: None, reason: reason.to_string(), at: None }
+}
+
+/// A line about an instance on a node.
+fn instance_line(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Display) -> StoryLine {
+    StoryLine {
+        node: Some(key.node.to_string()),
+        at: spec.origin(Kind::Resource, key.instance.resource.as_str()).map(ToString::to_string),
+        ..line(what, &key.instance, reason)
+    }
+}
+
+fn step_word(kind: &StepKind) -> StoryWord {
+    match kind {
+        StepKind::Start => StoryWord::Start,
+        StepKind::Stop => StoryWord::Stop,
+        StepKind::Promote => StoryWord::Promote,
+        StepKind::Demote => StoryWord::Demote,
+        StepKind::Reload => StoryWord::Reload,
+        StepKind::MigrateTo => StoryWord::Leave,
+        StepKind::MigrateFrom => StoryWord::Arrive,
+        StepKind::Fence { .. } => StoryWord::Fence,
+        StepKind::Probe | StepKind::Notify { .. } => StoryWord::Nothing,
+    }
 }

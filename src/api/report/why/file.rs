@@ -1,56 +1,75 @@
-//! Answers `hafen why PATH`: where a rendered file comes from, and how it stands on each node.
+//! Answers `hafen why PATH`: where a rendered file comes from, and its status on each node.
 
 use crate::types::{FileOwner, FileWhyView};
 use crate::{ApiError, ErrorCode};
 use hafen_model::text::suggest;
-use hafen_model::{FileStatus, Kind, NodeId};
+use hafen_model::{FileSetId, FileStatus, Kind, NodeId, Spec};
 use hafen_state::{Membership, State, UnsettledFiles};
 
+/// The file sets of the target that contain a path.
+///
+/// # Errors
+///
+/// No file set contains the path. The hint names a similar path if there is one.
 pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
     let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("hafen does not write {path}"));
     let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return Err(not_found) };
-    let (mut owners, mut as_desired) = (Vec::new(), true);
+    let mut owners = Vec::new();
+    let mut as_desired = true;
     for (id, file_set) in &spec.files.sets {
         let Some((_, source)) = file_set.files().find(|(file_path, _)| *file_path == path) else { continue };
-        let describe_on_node = |node: &NodeId| {
-            let status = state.file_status(spec, id, node);
-            let is_online = state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
-            as_desired &= is_online && matches!(status, Some(FileStatus::Ready | FileStatus::Deferred));
-            let role_note =
-                state.claim_using_files(id, node).map(|(_, claim)| format!(" (it is {} there)", claim.role));
-            match () {
-                () if !is_online => format!("{node} is away"),
-                () if state.are_files_unmanaged(spec, id, node) => {
-                    format!("a maintenance keeps them as they are on {node}")
-                }
-                () => format!(
-                    "{}{}",
-                    UnsettledFiles { file_set: id, node, status, in_use: true },
-                    role_note.unwrap_or_default()
-                ),
-            }
-        };
         let kind = if id.resource().is_some() { Kind::Resource } else { Kind::Files };
+        let nodes = file_set.eligible_nodes.keys();
+        as_desired &= nodes.clone().all(|node| is_up_to_date(spec, state, id, node));
         owners.push(FileOwner {
             of: id.to_string(),
             at: spec.origin(kind, id.name()).map(ToString::to_string),
-            template: source
-                .template
-                .rsplit_once('#')
-                .map_or(source.template.as_str(), |(manifest, _)| manifest)
-                .to_owned(),
-            nodes: file_set.eligible_nodes.keys().map(describe_on_node).collect(),
+            template: template_file(&source.template).to_owned(),
+            nodes: nodes.map(|node| describe_status(spec, state, id, node)).collect(),
         });
     }
     if owners.is_empty() {
-        let nearest = suggest::closest_match(
-            path,
-            spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path.as_str()),
-        );
-        return Err(nearest
-            .into_iter()
-            .fold(not_found, |not_found, nearest| not_found.hint(format!("did you mean {nearest}?"))));
+        let known_paths = spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path.as_str());
+        return Err(match suggest::closest_match(path, known_paths) {
+            Some(nearest) => not_found.hint(format!("did you mean {nearest}?")),
+            None => not_found,
+        });
     }
-    let (path, revision) = (path.to_owned(), target.revision.to_string());
-    Ok(FileWhyView { api_version: Default::default(), kind: Default::default(), path, revision, as_desired, owners })
+    Ok(FileWhyView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        path: path.to_owned(),
+        revision: target.revision.to_string(),
+        as_desired,
+        owners,
+    })
+}
+
+/// The file that holds a template. The name of an inline template is that of its manifest, followed by `#` and a suffix.
+fn template_file(template: &str) -> &str {
+    template.rsplit_once('#').map_or(template, |(manifest, _)| manifest)
+}
+
+fn is_online(state: &State, node: &NodeId) -> bool {
+    state.nodes.get(node).is_some_and(|member| member.membership == Membership::Online)
+}
+
+fn is_up_to_date(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> bool {
+    is_online(state, node)
+        && matches!(state.file_status(spec, id, node), Some(FileStatus::Ready | FileStatus::Deferred))
+}
+
+/// The status of a file set on a node, as a sentence.
+fn describe_status(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> String {
+    if !is_online(state, node) {
+        return format!("{node} is away");
+    }
+    if state.are_files_unmanaged(spec, id, node) {
+        return format!("a maintenance keeps them as they are on {node}");
+    }
+    let files = UnsettledFiles { file_set: id, node, status: state.file_status(spec, id, node), in_use: true };
+    match state.claim_using_files(id, node) {
+        Some((_, claim)) => format!("{files} (it is {} there)", claim.role),
+        None => files.to_string(),
+    }
 }

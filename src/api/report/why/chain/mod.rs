@@ -15,39 +15,53 @@ use hafen_state::{Event, EventKind};
 /// The longest chain. From a start back to a lost node there are five links; nobody reads a much longer chain.
 const MAX_LINKS: usize = 12;
 
-/// How certain a cause is.
+/// The earlier event that caused an event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum CauseCertainty {
-    /// The log names this cause.
-    Recorded,
-    /// Best guess: the latest event that could be the cause.
-    Likely,
+struct Cause {
+    position: usize,
+    /// True if the log does not name this cause, and it is only the latest event that could be the cause.
+    is_guess: bool,
 }
 
-/// The event at `place` and its causes, the nearest cause first. Empty if there is no such event.
+impl Cause {
+    fn recorded(position: usize) -> Self {
+        Self { position, is_guess: false }
+    }
+
+    fn likely(position: usize) -> Self {
+        Self { position, is_guess: true }
+    }
+}
+
+/// The event at `position` and its causes, the nearest cause first. Empty if there is no such event.
 pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
     let mut links: Vec<ChainLink> = Vec::new();
-    let mut next = (position < events.len()).then_some((position, CauseCertainty::Recorded));
-    while let Some((position, certainty)) = next.filter(|_| links.len() < MAX_LINKS) {
-        let event = &events[position];
-        let rule = spec.and_then(|spec| explaining_rule(spec, event));
+    let mut next = Some(Cause::recorded(position));
+    while links.len() < MAX_LINKS
+        && let Some(cause) = next
+        && let Some(event) = events.get(cause.position)
+    {
+        let mut rule = spec.and_then(|spec| explaining_rule(spec, event));
         // Name each document only once in a chain.
-        let is_repeated = links.iter().any(|link| link.rule.is_some() && link.rule == rule);
+        if links.iter().any(|link| link.rule == rule) {
+            rule = None;
+        }
         links.push(ChainLink {
             event: EventView::from(event),
-            likely: certainty == CauseCertainty::Likely,
-            rule: rule.filter(|_| !is_repeated),
+            likely: cause.is_guess,
+            rule,
             revision: target_revision(event),
         });
-        next = find_cause(&events[..position], event);
+        next = find_cause(&EarlierEvents { events: &events[..cause.position], event });
     }
     links
 }
 
 /// The newest event about an instance, by the instance's name. Overrides by operators do not count.
 pub fn latest_event_position(events: &[Event], instance: &str) -> Option<usize> {
-    let is_about_instance = |event: &Event| event.instance.as_ref().is_some_and(|id| id.to_string() == instance);
-    events.iter().rposition(|event| event.kind != EventKind::Override && is_about_instance(event))
+    events.iter().rposition(|event| {
+        event.kind != EventKind::Override && event.instance.as_ref().is_some_and(|id| id.to_string() == instance)
+    })
 }
 
 fn is_about_resource(event: &Event, resource: &ResourceId) -> bool {
@@ -69,30 +83,35 @@ struct EarlierEvents<'a> {
 }
 
 impl EarlierEvents<'_> {
-    fn last_position(&self, predicate: impl Fn(&Event) -> bool) -> Option<usize> {
-        self.events.iter().rposition(predicate)
+    /// The last event that matches, as a cause that the log names.
+    fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
+        self.events.iter().rposition(predicate).map(Cause::recorded)
     }
 
-    fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<(usize, CauseCertainty)> {
-        self.last_position(predicate).map(|position| (position, CauseCertainty::Recorded))
+    /// The last event that matches, as a guess.
+    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
+        self.events.iter().rposition(predicate).map(Cause::likely)
     }
 
-    fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<(usize, CauseCertainty)> {
-        self.last_position(predicate).map(|position| (position, CauseCertainty::Likely))
-    }
-
-    /// The last event of one of these kinds about this node.
+    /// The position of the last event of one of these kinds about this node.
     fn last_on_node(&self, node: Option<&NodeId>, kinds: &[EventKind]) -> Option<usize> {
-        self.last_position(|event| node.is_some() && event.node.as_ref() == node && kinds.contains(&event.kind))
+        let node = node?;
+        self.events.iter().rposition(|event| event.node.as_ref() == Some(node) && kinds.contains(&event.kind))
     }
 
-    fn last_of_same_instance(&self, kind: EventKind) -> Option<usize> {
-        self.last_position(|event| event.kind == kind && event.instance == self.event.instance)
+    /// The last assignment of the event's instance.
+    fn last_assignment(&self) -> Option<Cause> {
+        self.recorded_cause(|candidate| {
+            candidate.kind == EventKind::Assigned && candidate.instance == self.event.instance
+        })
+    }
+
+    fn is_about_same_resource(&self, candidate: &Event) -> bool {
+        self.event.instance.as_ref().is_some_and(|instance| is_about_resource(candidate, &instance.resource))
     }
 
     /// The latest event that makes the planner compute a new assignment.
-    fn replan_trigger(&self) -> Option<(usize, CauseCertainty)> {
-        let resource = self.event.instance.as_ref().map(|instance| &instance.resource);
+    fn replan_trigger(&self) -> Option<Cause> {
         self.likely_cause(|event| match event.kind {
             EventKind::Target
             | EventKind::Joined
@@ -102,7 +121,7 @@ impl EarlierEvents<'_> {
             | EventKind::Evidence
             | EventKind::Override
             | EventKind::Cleanup => true,
-            EventKind::Failed | EventKind::Found => resource.is_some_and(|resource| is_about_resource(event, resource)),
+            EventKind::Failed | EventKind::Found => self.is_about_same_resource(event),
             EventKind::Assigned
             | EventKind::Claimed
             | EventKind::Started
@@ -126,52 +145,49 @@ impl EarlierEvents<'_> {
     }
 }
 
-fn find_cause(events: &[Event], event: &Event) -> Option<(usize, CauseCertainty)> {
-    let earlier = EarlierEvents { events, event };
+/// None if the event has no cause in the log.
+fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
+    let event = earlier.event;
     let node = event.node.as_ref();
-    let as_recorded = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Recorded));
-    let as_likely = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Likely));
     match event.kind {
         EventKind::Assigned => match &event.reason {
-            Some(reason) => cause_of_reason(&earlier, reason),
+            Some(reason) => cause_of_reason(earlier, reason),
             None => earlier.replan_trigger(),
         },
-        EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => {
-            as_recorded(earlier.last_of_same_instance(EventKind::Assigned))
-        }
+        EventKind::Claimed | EventKind::Promoted | EventKind::Demoted => earlier.last_assignment(),
         EventKind::Started => {
-            let granted = earlier.recorded_cause(|candidate| {
+            let claim = earlier.recorded_cause(|candidate| {
                 candidate.kind == EventKind::Claimed
                     && candidate.instance == event.instance
                     && candidate.node == event.node
             });
-            granted.or_else(|| as_recorded(earlier.last_of_same_instance(EventKind::Assigned)))
+            claim.or_else(|| earlier.last_assignment())
         }
         EventKind::Stopped => {
-            let is_failure = |candidate: &Event| candidate.kind == EventKind::Failed && candidate.node == event.node;
-            let is_stop_cause = |candidate: &Event| candidate.kind == EventKind::Assigned || is_failure(candidate);
-            earlier
-                .recorded_cause(|candidate| candidate.instance == event.instance && is_stop_cause(candidate))
-                .or_else(|| earlier.replan_trigger())
+            let assignment_or_failure = earlier.recorded_cause(|candidate| {
+                let failed_there = candidate.kind == EventKind::Failed && candidate.node == event.node;
+                candidate.instance == event.instance && (candidate.kind == EventKind::Assigned || failed_there)
+            });
+            assignment_or_failure.or_else(|| earlier.replan_trigger())
         }
-        EventKind::Reloaded => as_recorded(earlier.last_position(|candidate| candidate.kind == EventKind::Target)),
-        EventKind::Cleared => as_recorded(earlier.last_on_node(node, &[EventKind::Suspected])),
+        EventKind::Reloaded => earlier.recorded_cause(|candidate| candidate.kind == EventKind::Target),
+        EventKind::Cleared => earlier.last_on_node(node, &[EventKind::Suspected]).map(Cause::recorded),
         EventKind::FenceStarted => {
-            match earlier.last_on_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed]) {
-                Some(position) if events[position].kind == EventKind::Suspected => as_recorded(Some(position)),
-                position => as_likely(position),
-            }
+            let position =
+                earlier.last_on_node(node, &[EventKind::Suspected, EventKind::Override, EventKind::Failed])?;
+            Some(Cause { position, is_guess: earlier.events[position].kind != EventKind::Suspected })
         }
         EventKind::FenceSucceeded | EventKind::FenceFailed => {
-            as_recorded(earlier.last_on_node(node, &[EventKind::FenceStarted]))
+            earlier.last_on_node(node, &[EventKind::FenceStarted]).map(Cause::recorded)
         }
-        EventKind::Evidence => as_likely(earlier.last_on_node(
-            node,
-            &[EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected],
-        )),
-        EventKind::Left => as_likely(earlier.last_on_node(node, &[EventKind::Override, EventKind::Evidence])),
+        EventKind::Evidence => {
+            let kinds = [EventKind::FenceSucceeded, EventKind::Joined, EventKind::Override, EventKind::Suspected];
+            earlier.last_on_node(node, &kinds).map(Cause::likely)
+        }
+        EventKind::Left => earlier.last_on_node(node, &[EventKind::Override, EventKind::Evidence]).map(Cause::likely),
         EventKind::Joined => {
-            as_likely(earlier.last_on_node(node, &[EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected]))
+            let kinds = [EventKind::FenceSucceeded, EventKind::Left, EventKind::Suspected];
+            earlier.last_on_node(node, &kinds).map(Cause::likely)
         }
         EventKind::Target
         | EventKind::Failed
@@ -192,21 +208,19 @@ fn find_cause(events: &[Event], event: &Event) -> Option<(usize, CauseCertainty)
 }
 
 /// The event to which a planner's reason refers.
-fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usize, CauseCertainty)> {
-    let as_recorded = |position: Option<usize>| position.map(|position| (position, CauseCertainty::Recorded));
-    let resource = earlier.event.instance.as_ref().map(|instance| &instance.resource);
-    let is_same_resource = |event: &Event| resource.is_some_and(|resource| is_about_resource(event, resource));
+fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<Cause> {
     match reason {
         Reason::NodeLost { node }
         | Reason::Fencing { node }
         | Reason::FencingFailed { node, .. }
         | Reason::NotProvenOff { node, .. } => {
             let loss_kinds = [EventKind::Suspected, EventKind::Left, EventKind::FenceStarted];
-            as_recorded(earlier.last_on_node(Some(node), &loss_kinds)).or_else(|| earlier.replan_trigger())
+            earlier.last_on_node(Some(node), &loss_kinds).map(Cause::recorded).or_else(|| earlier.replan_trigger())
         }
-        Reason::Draining { node } => {
-            as_recorded(earlier.last_on_node(Some(node), &[EventKind::Override])).or_else(|| earlier.replan_trigger())
-        }
+        Reason::Draining { node } => earlier
+            .last_on_node(Some(node), &[EventKind::Override])
+            .map(Cause::recorded)
+            .or_else(|| earlier.replan_trigger()),
         Reason::Override { by, .. } => earlier
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Override && compat::is_override_event_by(&candidate.text, by)
@@ -215,7 +229,7 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usiz
         Reason::Threshold { node, .. } | Reason::Recover { node } | Reason::Backoff { node, .. } => earlier
             .recorded_cause(|candidate| {
                 candidate.kind == EventKind::Failed
-                    && is_same_resource(candidate)
+                    && earlier.is_about_same_resource(candidate)
                     && candidate.node.as_ref() == Some(node)
             }),
         Reason::Changed | Reason::FilesChanged | Reason::Removed | Reason::TargetRole => {
@@ -225,9 +239,9 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usiz
             let is_move = matches!(candidate.kind, EventKind::Assigned | EventKind::Failed | EventKind::Stopped);
             is_move && is_about_resource(candidate, other)
         }),
-        Reason::MultipleActive | Reason::Drift { .. } => {
-            earlier.recorded_cause(|candidate| candidate.kind == EventKind::Found && is_same_resource(candidate))
-        }
+        Reason::MultipleActive | Reason::Drift { .. } => earlier.recorded_cause(|candidate| {
+            candidate.kind == EventKind::Found && earlier.is_about_same_resource(candidate)
+        }),
         Reason::Rejoins
         | Reason::InPlace
         | Reason::Placed
@@ -245,19 +259,8 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<(usiz
     }
 }
 
-/// The document that explains such an event.
+/// The part of the manifests that governs an event.
 fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
-    let rule_view = |kind: Kind, name: &str, description: String| {
-        spec.origin(kind, name).map(|origin| RuleView { what: description, at: origin.to_string() })
-    };
-    let resource_rule = || {
-        let name = event.instance.as_ref()?.resource.as_str();
-        rule_view(Kind::Resource, name, format!("Resource {name}"))
-    };
-    let node_rule = |prefix: &str| {
-        let name = event.node.as_ref()?.as_str();
-        rule_view(Kind::Node, name, format!("{prefix} Node {name}"))
-    };
     match event.kind {
         EventKind::Assigned
         | EventKind::Claimed
@@ -267,12 +270,18 @@ fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::Demoted
         | EventKind::Failed
         | EventKind::Reloaded
-        | EventKind::Announced => resource_rule(),
+        | EventKind::Announced => {
+            let name = event.instance.as_ref()?.resource.as_str();
+            rule_view(spec, Kind::Resource, name, format!("Resource {name}"))
+        }
         EventKind::Suspected | EventKind::Cleared => {
             let name = spec.cluster.name.as_str();
-            rule_view(Kind::Cluster, name, format!("`detection` of Cluster {name}"))
+            rule_view(spec, Kind::Cluster, name, format!("`detection` of Cluster {name}"))
         }
-        EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => node_rule("`fencing` of"),
+        EventKind::FenceStarted | EventKind::FenceSucceeded | EventKind::FenceFailed => {
+            let name = event.node.as_ref()?.as_str();
+            rule_view(spec, Kind::Node, name, format!("`fencing` of Node {name}"))
+        }
         EventKind::Found
         | EventKind::Target
         | EventKind::Joined
@@ -289,6 +298,11 @@ fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
         | EventKind::Console
         | EventKind::Report => None,
     }
+}
+
+/// None if the manifests have no such document.
+fn rule_view(spec: &Spec, kind: Kind, name: &str, description: String) -> Option<RuleView> {
+    Some(RuleView { what: description, at: spec.origin(kind, name)?.to_string() })
 }
 
 #[cfg(test)]
