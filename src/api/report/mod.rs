@@ -1,9 +1,13 @@
-//! Reports: what hafen tells people about a state. Pure.
+//! Reports: what hafen shows people about a state. Pure.
+//!
+//! This module builds on `types`, and imports neither `operate` nor `transport`.
 
+pub(crate) mod clock;
 pub mod guests;
 pub mod history;
 pub mod overview;
 pub mod planned;
+mod problems;
 pub mod status;
 pub mod text;
 pub mod verdicts;

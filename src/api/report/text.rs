@@ -1,18 +1,15 @@
 //! Plans, durations and operations in plain words.
 
+pub use crate::types::compat::resource_of;
+
 use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, PlannedAction, TimedAction};
 use hafen_model::Role;
 use std::collections::BTreeSet;
 
-/// How many names a clause has. It counts the others.
+/// How many names a clause lists. It gives only the number of the others.
 const MAX_NAMES_IN_CLAUSE: usize = 3;
 
-/// `web` of `web:1`.
-pub fn resource_of(instance: &str) -> &str {
-    instance.split(':').next().unwrap_or_default()
-}
-
-/// `db`, `db and ip`, `db, ip and web`.
+/// Lists names as in a sentence: `db`, `db and ip`, or `db, ip and web`.
 pub fn join_names(names: &[&str]) -> String {
     match names {
         [] => String::new(),
@@ -21,21 +18,33 @@ pub fn join_names(names: &[&str]) -> String {
     }
 }
 
-/// `db waits`, or `a, b, c and 2 more wait`. None without names.
+/// Sorted names with the matching form of a verb: `db waits`, or `a, b, c and 2 more wait`. None if there are no names.
 pub fn names_with_verb(
     names: impl IntoIterator<Item = impl AsRef<str>>,
     singular: &str,
     plural: &str,
 ) -> Option<String> {
     let names: BTreeSet<String> = names.into_iter().map(|name| name.as_ref().to_owned()).collect();
-    let more = (names.len() > MAX_NAMES_IN_CLAUSE).then(|| format!("{} more", names.len() - MAX_NAMES_IN_CLAUSE));
-    let shown_names: Vec<&str> =
-        names.iter().map(String::as_str).take(MAX_NAMES_IN_CLAUSE).chain(more.as_deref()).collect();
-    (!names.is_empty())
-        .then(|| format!("{} {}", join_names(&shown_names), if names.len() == 1 { singular } else { plural }))
+    let verb = match names.len() {
+        0 => return None,
+        1 => singular,
+        _ => plural,
+    };
+    let mut shown_names: Vec<&str> = names.iter().map(String::as_str).take(MAX_NAMES_IN_CLAUSE).collect();
+    let remainder = format!("{} more", names.len() - shown_names.len());
+    if names.len() > MAX_NAMES_IN_CLAUSE {
+        shown_names.push(&remainder);
+    }
+    Some(format!("{} {verb}", join_names(&shown_names)))
 }
 
-/// Rounded up, with a unit.
+/// A wall time in UTC, as in RFC 3339.
+pub(crate) fn format_timestamp(ms: u64) -> String {
+    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
+    time.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+/// A duration that is rounded up to seconds, minutes or hours.
 pub fn format_duration(ms: u64) -> String {
     match ms.div_ceil(1_000).max(1) {
         seconds @ ..120 => format!("{seconds} s"),
@@ -44,13 +53,25 @@ pub fn format_duration(ms: u64) -> String {
     }
 }
 
-/// `about 9 s`, or `up to 40 s` where it rests on time-outs.
+/// `about 9 s` for a measured estimate, or `up to 40 s` for one that is based on time-outs.
 pub fn format_estimate(estimate: EstimateView) -> String {
-    format!(
-        "{} {}",
-        if estimate.basis == EstimateBasis::Measured { "about" } else { "up to" },
-        format_duration(estimate.ms)
-    )
+    let duration = format_duration(estimate.ms);
+    match estimate.basis {
+        EstimateBasis::Measured => format!("about {duration}"),
+        EstimateBasis::TimeOut => format!("up to {duration}"),
+    }
+}
+
+/// A clause such as "db is down for about 9 s". None if there are no names.
+pub(crate) fn outage_clause(
+    names: impl IntoIterator<Item = impl AsRef<str>>,
+    duration: Option<EstimateView>,
+) -> Option<String> {
+    let subject = names_with_verb(names, "is", "are")?;
+    Some(match duration {
+        Some(duration) => format!("{subject} down for {}", format_estimate(duration)),
+        None => format!("{subject} down for a while"),
+    })
 }
 
 /// The actions of a plan, each beginning when those before it have ended.
@@ -71,6 +92,12 @@ pub fn timed_actions(plan: &PlanView) -> Vec<TimedAction> {
     actions
 }
 
+/// Those of the [`timed_actions`] that have one of these impacts.
+pub(crate) fn timed_actions_with(plan: &PlanView, impacts: &[Impact]) -> Vec<TimedAction> {
+    let actions = timed_actions(plan).into_iter().zip(&plan.actions);
+    actions.filter(|(_, action)| impacts.contains(&action.impact)).map(|(timed, _)| timed).collect()
+}
+
 fn action_phrase(action: &PlannedAction) -> String {
     let verb = match action.impact {
         Impact::Start => "starts on",
@@ -88,49 +115,34 @@ fn action_phrase(action: &PlannedAction) -> String {
 
 /// What the users of the services notice of a plan, the worst first.
 pub fn describe_impact(plan: &PlanView) -> String {
-    let temporary_outages = || plan.outages.iter().filter(|outage| outage.returns);
-    let duration_text =
-        temporary_outages().filter_map(|outage| outage.lasts).max().map_or("a while".to_owned(), format_estimate);
-    let permanently_without = |role: Option<Role>| {
-        let permanent_outages = plan.outages.iter().filter(move |outage| !outage.returns && outage.role == role);
-        permanent_outages.map(|outage| &outage.object).chain(
-            plan.unplaced.iter().filter(move |unplaced| unplaced.role == role).map(|unplaced| &unplaced.instance),
-        )
-    };
-    let starts =
-        timed_actions(plan).into_iter().zip(&plan.actions).filter(|(_, action)| action.impact == Impact::Start);
-    let starts: Vec<TimedAction> = starts.map(|(timed, _)| timed).collect();
-    let ready_in = format_estimate(starts.iter().map(|start| start.ends).max().unwrap_or_default());
+    let mut clauses = Vec::new();
     let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);
-    let parts = [
-        names_with_verb(fenced, "is switched off", "are switched off"),
-        names_with_verb(permanently_without(None), "stays off", "stay off"),
-        names_with_verb(
-            permanently_without(Some(Role::Promoted)).map(|name| resource_of(name)),
-            "is promoted nowhere",
-            "are promoted nowhere",
-        ),
-        names_with_verb(temporary_outages().map(|outage| &outage.object), "is", "are")
-            .map(|subject| format!("{subject} down for {duration_text}")),
-        names_with_verb(starts.iter().map(|start| &start.object), "runs", "run")
-            .map(|subject| format!("{subject} in {ready_in}")),
-    ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
-    if parts.is_empty() { "Nothing that runs is disturbed".to_owned() } else { parts.join("; ") }
+    clauses.extend(names_with_verb(fenced, "is switched off", "are switched off"));
+    clauses.extend(names_with_verb(permanent_outages(plan, None), "stays off", "stay off"));
+    let unpromoted = permanent_outages(plan, Some(Role::Promoted)).map(resource_of);
+    clauses.extend(names_with_verb(unpromoted, "is promoted nowhere", "are promoted nowhere"));
+
+    let temporary_outages = plan.outages.iter().filter(|outage| outage.returns);
+    let longest = temporary_outages.clone().filter_map(|outage| outage.lasts).max();
+    clauses.extend(outage_clause(temporary_outages.map(|outage| &outage.object), longest));
+
+    let starts = timed_actions_with(plan, &[Impact::Start]);
+    if let Some(starting) = names_with_verb(starts.iter().map(|start| &start.object), "runs", "run") {
+        let ready_in = starts.iter().map(|start| start.ends).max().unwrap_or_default();
+        clauses.push(format!("{starting} in {}", format_estimate(ready_in)));
+    }
+    if clauses.is_empty() { "Nothing that runs is disturbed".to_owned() } else { clauses.join("; ") }
 }
 
-/// What a button for an operation says, and the command that does the same.
+/// The instances that will not run after a plan or, with `Role::Promoted`, that will not be promoted.
+fn permanent_outages(plan: &PlanView, role: Option<Role>) -> impl Iterator<Item = &str> {
+    let outages = plan.outages.iter().filter(move |outage| !outage.returns && outage.role == role);
+    let unplaced = plan.unplaced.iter().filter(move |unplaced| unplaced.role == role);
+    outages.map(|outage| outage.object.as_str()).chain(unplaced.map(|unplaced| unplaced.instance.as_str()))
+}
+
+/// The label of a button for an operation, and the command that does the same.
 pub fn label_and_command(operation: &Operation) -> (String, String) {
-    let format_option = |name: &str, value: &Option<String>| {
-        value.as_ref().map(|value| format!(" --{name} {value}")).unwrap_or_default()
-    };
-    let maintenance = |verb: &str, state: &str, node: &Option<String>, resource: &Option<String>| {
-        let subject = node.as_deref().or(resource.as_deref()).unwrap_or("the cluster");
-        (
-            format!("{verb} maintenance of {subject}"),
-            format!("maintenance {state}{}{}", format_option("node", node), format_option("resource", resource)),
-        )
-    };
     let (label, command) = match operation {
         Operation::Drain { node } => (format!("Drain {node}"), format!("drain {node}")),
         Operation::Undrain { node } => (format!("End the drain of {node}"), format!("undrain {node}")),
@@ -141,8 +153,14 @@ pub fn label_and_command(operation: &Operation) -> (String, String) {
         Operation::Unmove { resource } => (format!("End the move of {resource}"), format!("move {resource} --clear")),
         Operation::Stop { resource } => (format!("Stop {resource}"), format!("stop {resource}")),
         Operation::Start { resource } => (format!("Start {resource}"), format!("start {resource}")),
-        Operation::Maintenance { node, resource } => maintenance("Begin", "on", node, resource),
-        Operation::EndMaintenance { node, resource } => maintenance("End", "off", node, resource),
+        Operation::Maintenance { node, resource } => (
+            format!("Begin maintenance of {}", maintenance_subject(node, resource)),
+            format!("maintenance on{}{}", format_option("node", node), format_option("resource", resource)),
+        ),
+        Operation::EndMaintenance { node, resource } => (
+            format!("End maintenance of {}", maintenance_subject(node, resource)),
+            format!("maintenance off{}{}", format_option("node", node), format_option("resource", resource)),
+        ),
         Operation::Cleanup { resource: None, node: None } => ("Forget all failures".into(), "cleanup --all".into()),
         Operation::Cleanup { resource: None, node: Some(node) } => {
             (format!("Forget the failures on {node}"), format!("cleanup --node {node}"))
@@ -178,10 +196,22 @@ pub fn label_and_command(operation: &Operation) -> (String, String) {
     (label, format!("hafen {}", command.trim_end()))
 }
 
+fn maintenance_subject<'a>(node: &'a Option<String>, resource: &'a Option<String>) -> &'a str {
+    node.as_deref().or(resource.as_deref()).unwrap_or("the cluster")
+}
+
+/// An option of a command line with a leading space. Empty if it has no value.
+fn format_option(name: &str, value: &Option<String>) -> String {
+    match value {
+        Some(value) => format!(" --{name} {value}"),
+        None => String::new(),
+    }
+}
+
 /// Splits `file:line:column` into file and line.
 pub fn parse_location(location: &str) -> Option<(&str, u32)> {
-    let mut parts = location.rsplitn(3, ':');
-    let (column, line, file) = (parts.next()?, parts.next()?, parts.next()?);
+    let (file_and_line, column) = location.rsplit_once(':')?;
+    let (file, line) = file_and_line.rsplit_once(':')?;
     column.parse::<u32>().ok()?;
     Some((file, line.parse().ok()?))
 }

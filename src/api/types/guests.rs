@@ -46,26 +46,21 @@ pub struct DiskView {
 }
 
 impl DiskView {
-    /// Size, place and condition in one line.
+    /// Size, location and condition in one line.
     pub fn words(&self) -> String {
-        let size = self.size_mib.map_or("to be made".to_owned(), |mib| SizeMib(mib).to_string());
-        let activity = match (self.filled, self.kept_since_ms) {
-            _ if !self.destroying.is_empty() => Some(format!("to be destroyed on {}", self.destroying.join(" and "))),
-            (_, Some(_)) => Some(format!("kept, last used by {}", self.guest)),
-            (Some(percent), None) => Some(format!("being filled: {percent} %")),
-            (None, None) => None,
-        };
-        [format!("{size} {}", self.place)]
-            .into_iter()
-            .chain(activity)
-            .chain(self.troubles.clone())
-            .collect::<Vec<_>>()
-            .join("; ")
-    }
-
-    pub fn problem(&self) -> Option<String> {
-        let troubles = Some(self.troubles.join("; ")).filter(|text| !text.is_empty() && self.filled.is_none())?;
-        Some(format!("the disk {}: {troubles}. Next: `hafen vm disk list`", self.name))
+        let mut parts = vec![match self.size_mib {
+            Some(mib) => format!("{} {}", SizeMib(mib), self.place),
+            None => format!("to be made {}", self.place),
+        }];
+        if !self.destroying.is_empty() {
+            parts.push(format!("to be destroyed on {}", self.destroying.join(" and ")));
+        } else if self.kept_since_ms.is_some() {
+            parts.push(format!("kept, last used by {}", self.guest));
+        } else if let Some(percent) = self.filled {
+            parts.push(format!("being filled: {percent} %"));
+        }
+        parts.extend(self.troubles.iter().cloned());
+        parts.join("; ")
     }
 }
 

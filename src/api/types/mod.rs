@@ -4,14 +4,15 @@
 //! program that reads the JSON does not need this crate. Times are milliseconds since 1970 (`…Ms`). The reader computes
 //! ages from them.
 //!
-//! Files: `status` the present state · `diff` differences between manifests · `plan` planned actions and their reasons
-//! · `history` the followed commits and their signatures · `why` the causes of events · `whatif` the effects of
-//! simulated faults · `render` the documents after the overlays · `fmt` the results of formatting · `comment` the
-//! result of a comment on a merge request · `overview` what is wrong, and the map · `edit` a change of one file ·
-//! `sessions` who is signed in · `request` the requests and the answers to them. The schemas are
-//! `schemas/output-*.json`; a test compares them with these types.
+//! Each file holds the documents of one command or one group of routes. Three files hold no documents: [`compat`] has
+//! the strings that are read back from JSON, `problem` the reasons why a cluster is not healthy, and `progress`
+//! evaluates whether an operation has taken effect.
+//!
+//! The schemas are `schemas/output-*.json`, and a test compares them with these types. The doc comments of the
+//! serialized types are the descriptions in these schemas.
 
 mod comment;
+pub mod compat;
 mod diff;
 mod edit;
 mod fmt;
@@ -19,6 +20,8 @@ mod guests;
 mod history;
 mod overview;
 mod plan;
+mod problem;
+mod progress;
 mod render;
 mod request;
 mod sessions;
@@ -29,6 +32,7 @@ mod whatif;
 mod why;
 
 pub use comment::{CommentOutcome, CommentView};
+pub use compat::{ClusterComponent, GuestState, InstancePhase};
 pub use diff::{Change, ChangeKind, DiffView, FieldChange};
 pub use edit::{EditRequest, EditView, TextView};
 pub use fmt::{FormattedFile, FormattedResult, FormattedView};
@@ -42,12 +46,13 @@ pub use plan::{
     CheckView, Contribution, EstimateBasis, EstimateView, FailOn, FileChange, Impact, Otherwise, OtherwiseChange,
     OutageView, PlanView, PlannedAction, Unplaced, Untouched, WhyInstance, WhyView,
 };
+pub use problem::{InstanceFailure, NodeLoss, Problem, ProblemKind};
+pub use progress::Progress;
 pub use render::{RenderedDocumentView, RenderedFileView, RenderedView};
 pub use request::{
     CheckRequest, DeviceAnswerState, DeviceAnswerView, FenceCheckRequest, FenceCheckView, FenceKind, FenceRequest,
-    FenceView, FileText, KeyView, OperateRequest, Operation, OperationView, OutputView, Progress, PushAnswer,
-    PushRequest, PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, TokenRequest, TokenRoleName, TokenView,
-    WaitFor,
+    FenceView, FileText, KeyView, OperateRequest, Operation, OperationView, OutputView, PushAnswer, PushRequest,
+    PushView, ShimCall, ShimView, ShutdownKind, ShutdownRequest, TokenRequest, TokenRoleName, TokenView, WaitFor,
 };
 pub use sessions::{LoginRequest, LoginView, SessionView, SessionsView};
 pub use status::{

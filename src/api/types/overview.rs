@@ -78,19 +78,23 @@ pub struct MapView {
 }
 
 impl MapView {
-    /// The same rows with other marks. A resource that is not in git gets a row at the end.
+    /// The same rows with other marks. A resource that is not in the manifests gets a row at the end.
     pub fn with(mut self, mut marks: BTreeMap<String, Marks>) -> Self {
         for row in &mut self.rows {
-            (row.marks, row.note, row.wrong) = (marks.remove(&row.name).unwrap_or_default(), None, false);
+            row.marks = marks.remove(&row.name).unwrap_or_default();
+            row.note = None;
+            row.wrong = false;
         }
-        self.rows.extend(marks.into_iter().map(|(name, marks)| MapRow {
-            moves_with: name.clone(),
-            name,
-            marks,
-            what: "not in git".into(),
-            homes: Some(Vec::new()),
-            ..MapRow::default()
-        }));
+        for (name, marks) in marks {
+            self.rows.push(MapRow {
+                moves_with: name.clone(),
+                name,
+                marks,
+                what: "not in git".into(),
+                homes: Some(Vec::new()),
+                ..MapRow::default()
+            });
+        }
         self
     }
 }
@@ -133,7 +137,7 @@ pub struct MapRow {
     pub wrong: bool,
 }
 
-/// By node.
+/// The marks of one resource, by the name of the node.
 pub type Marks = BTreeMap<String, Mark>;
 
 /// How a resource stands on a node.
@@ -150,10 +154,12 @@ pub enum Mark {
 }
 
 impl Mark {
+    /// Whether the resource provides its service on the node.
     pub fn serves(self) -> bool {
         matches!(self, Self::Runs | Self::Promoted)
     }
 
+    /// The mark as a verb phrase that follows the name of the resource.
     pub fn word(self) -> &'static str {
         match self {
             Self::Runs => "runs",
@@ -195,11 +201,12 @@ pub struct LossAnswer {
 }
 
 impl LossAnswer {
-    /// None: there is no outage, or one of unknown length.
+    /// The longest outage. None if there is no outage, or if the length of any is unknown.
     pub fn longest(&self) -> Option<EstimateView> {
         self.outages.values().copied().collect::<Option<Vec<_>>>()?.into_iter().max()
     }
 
+    /// Whether the cluster keeps its quorum and every resource still has a node.
     pub fn is_survived(&self) -> bool {
         self.keeps_quorum && self.homeless.is_empty()
     }

@@ -23,7 +23,10 @@ pub struct StatusView {
     pub summary: String,
     /// The reasons why the cluster is not healthy, the worst first.
     pub problems: Vec<String>,
-    /// The first of these as data. It is not sent: `GET /v1/overview` has it.
+    /// The same problems as data. They are not sent, so only the daemon that makes the status has them.
+    #[serde(skip)]
+    pub detected_problems: Vec<super::Problem>,
+    /// Those problems that a lost node or an instance causes. They are not sent: `GET /v1/overview` has them.
     #[serde(skip)]
     pub causes: Vec<super::ProblemView>,
     pub target: Option<TargetView>,
@@ -218,7 +221,7 @@ pub struct NodeView {
 impl NodeView {
     /// Whether the node that answers, `by`, hears this node now. It always hears itself.
     pub fn is_heard(&self, by: &str) -> bool {
-        // A new link counts as up until it was silent for too long, so ask also whether anything was heard over it.
+        // A new link counts as up until it has been silent for too long, so also check that it was ever heard.
         self.name == by || self.links.iter().any(|link| link.up && link.last_heard_ms.is_some())
     }
 }
@@ -300,6 +303,18 @@ pub struct ResourceView {
     pub last_failure: Option<String>,
 }
 
+impl ResourceView {
+    /// Whether the instance is active on this node, in any phase.
+    pub fn is_active_on(&self, node: &str) -> bool {
+        self.phase.is_some() && self.node.as_deref() == Some(node)
+    }
+
+    /// Whether the planner wants to change nothing about the instance.
+    pub fn is_settled(&self) -> bool {
+        self.verdict.verdict == Verdict::Keep
+    }
+}
+
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Verdict {
     Keep,
@@ -325,7 +340,7 @@ pub struct VerdictView {
     pub held_up: HeldUp,
 }
 
-/// What holds an instance up.
+/// What keeps an instance from reaching its desired state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum HeldUp {
     /// Nothing, or something that concerns this instance alone.
@@ -333,11 +348,11 @@ pub enum HeldUp {
     Unrelated,
     /// This resource or instance must run first.
     Dependency(String),
-    /// This node. `unproven_reason` says why nothing proves that it is off, in words that follow its name.
+    /// The named node. `unproven_reason` says why nothing proves that it is off, in words that follow its name.
     Node { name: String, unproven_reason: Option<String> },
-    /// No node may run it. A lost one might.
+    /// No node may run the instance now. A lost node might once it is back.
     NoNode,
-    /// An operation failed. This is the reason without the next command.
+    /// An operation failed. The text describes the failure, without the next step.
     Failure(String),
     /// The answering node stopped it, because there is no quorum.
     NoQuorum,
@@ -373,6 +388,13 @@ pub enum AttemptOutcome {
     Off,
     Failed,
     Unknown,
+}
+
+impl AttemptOutcome {
+    /// Whether the attempt has ended without proving that the node is off.
+    pub fn is_unsuccessful(self) -> bool {
+        matches!(self, Self::Failed | Self::Unknown)
+    }
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

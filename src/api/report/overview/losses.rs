@@ -1,54 +1,54 @@
-//! Tries each single loss on the present state, as `hafen simulate` does. It keeps the answers until the cluster changes.
+//! Simulates the loss of each single component in the present state, as `hafen simulate` does, and caches the results
+//! until the cluster changes.
 
 use super::map::current_marks;
 use crate::report::planned::estimate_view;
 use crate::report::planned::simulation::unplaced_view;
-use crate::report::text::{format_estimate, names_with_verb};
-use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks};
+use crate::report::text::{names_with_verb, outage_clause};
+use crate::types::{EstimateView, LackView, LossAnswer, LossesView, Mark, Marks, compat};
 use hafen_model::scenario::ScenarioFault;
 use hafen_model::{Digest, MonitorResult, Spec};
+use hafen_plan::PredictedOutage;
 use hafen_state::State;
 use hafen_whatif::{FaultSimulation, single_losses};
 use std::collections::BTreeMap;
 
 #[derive(Default)]
 pub struct LossCache {
-    /// The digests of the target, of the situation, and of what else a takeover depends on.
-    input_digests: Option<[Digest; 3]>,
+    key: Option<CacheKey>,
+    /// By the label of the lost component.
     results: BTreeMap<String, LossAnswer>,
 }
 
+/// The digests of everything on which the result of a simulation depends.
+#[derive(PartialEq)]
+struct CacheKey {
+    spec: Digest,
+    situation: Digest,
+    failover_inputs: Digest,
+}
+
 impl LossCache {
-    /// Tries `wanted`, and other parts while `has_time` says so.
+    /// Simulates the loss of `required_part`, and of further components while `has_time` returns true.
     pub fn view(&mut self, state: &State, required_part: Option<&str>, has_time: impl Fn() -> bool) -> LossesView {
         let mut view = LossesView::default();
-        let Some((spec, target)) = state.spec().zip(state.target.as_ref()) else { return view };
-        let nodes: Vec<_> = state
-            .nodes
-            .values()
-            .map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices))
-            .collect();
-        let not_installed: Vec<_> =
-            state.probes.iter().filter(|(_, probe)| probe.reading == MonitorResult::NotInstalled).collect();
-        let primaries = state
-            .primaries
-            .iter()
-            .map(|(name, primary)| (name, &primary.node, &primary.in_sync, &primary.joined, &primary.diverged));
-        let primaries: Vec<_> = primaries.collect();
-        let other_inputs = format!("{:?}", (nodes, not_installed, primaries, &state.file_reports, &state.durations));
-        let input_digests =
-            Some([target.spec, Digest::of(&hafen_plan::situation(state)), Digest::of(other_inputs.as_bytes())]);
-        if self.input_digests != input_digests {
-            *self = Self { input_digests, results: BTreeMap::new() };
+        let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return view };
+        let key = Some(CacheKey {
+            spec: target.spec,
+            situation: Digest::of(&hafen_plan::situation(state)),
+            failover_inputs: failover_inputs_digest(state),
+        });
+        if self.key != key {
+            *self = Self { key, results: BTreeMap::new() };
         }
-        for (part, faults) in single_losses(spec).into_iter().map(|(part, faults)| (part.to_string(), faults)) {
-            if self.results.contains_key(&part) || required_part == Some(&part) || has_time() {
-                view.losses.push(
-                    self.results
-                        .entry(part.clone())
-                        .or_insert_with(|| simulate_loss(spec, state, part, &faults))
-                        .clone(),
-                );
+        for (component, faults) in single_losses(spec) {
+            let part = compat::component_label(&component);
+            if let Some(loss) = self.results.get(&part) {
+                view.losses.push(loss.clone());
+            } else if required_part == Some(&part) || has_time() {
+                let loss = simulate_loss(spec, state, part.clone(), &faults);
+                self.results.insert(part, loss.clone());
+                view.losses.push(loss);
             } else {
                 view.untried.push(part);
             }
@@ -57,69 +57,99 @@ impl LossCache {
     }
 }
 
+/// A digest of the parts of the state that decide where and how fast a resource fails over, and that the planner's
+/// `situation` leaves out.
+fn failover_inputs_digest(state: &State) -> Digest {
+    let nodes: Vec<_> =
+        state.nodes.values().map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices)).collect();
+    let not_installed: Vec<_> =
+        state.probes.iter().filter(|(_, probe)| probe.reading == MonitorResult::NotInstalled).collect();
+    let primaries: Vec<_> = state
+        .primaries
+        .iter()
+        .map(|(name, primary)| (name, &primary.node, &primary.in_sync, &primary.joined, &primary.diverged))
+        .collect();
+    Digest::of(format!("{:?}", (nodes, not_installed, primaries, &state.file_reports, &state.durations)).as_bytes())
+}
+
 fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFault]) -> LossAnswer {
     let mut simulation = FaultSimulation::new(spec, state.clone());
     let outages = simulation.clone().outages(faults);
     simulation.step(faults);
-    let (ending, mut marks_after) = (simulation.result(), current_marks(simulation.state()));
-    let down_nodes =
-        faults.iter().filter_map(|fault| if let ScenarioFault::NodeDown(node) = fault { Some(node) } else { None });
-    let nodes = down_nodes.chain(&ending.connectivity.cut_off).map(ToString::to_string).collect();
-    let unplaced = ending.newly_unplaced.iter().map(|entry| unplaced_view(spec, entry)).collect();
+    let result = simulation.result();
     let mut loss = LossAnswer {
         part,
-        nodes,
-        homeless: unplaced,
-        keeps_quorum: ending.connectivity.has_quorum,
+        homeless: result.newly_unplaced.iter().map(|unplaced| unplaced_view(spec, unplaced)).collect(),
+        keeps_quorum: result.connectivity.has_quorum,
         ..LossAnswer::default()
     };
-    let detection_ms = spec.cluster.detection.suspect_after.as_millis() as u64;
-    for (name, old_marks) in current_marks(state) {
-        let new_marks = marks_after.remove(&name).unwrap_or_default();
-        let duration = outages
-            .iter()
-            .filter(|outage| outage.instance.resource.as_str() == name)
-            .filter_map(|outage| outage.lasts)
-            .max();
-        let serving_mark =
-            if old_marks.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
-        let restarts_on = |node: &str| {
-            outages.iter().any(|outage| outage.instance.resource.as_str() == name && outage.node.as_str() == node)
-        };
-        let keeps_serving = old_marks
-            .iter()
-            .any(|(node, mark)| *mark == serving_mark && new_marks.get(node) == Some(mark) && !restarts_on(node));
-        if !keeps_serving && new_marks.values().any(|mark| *mark == serving_mark) {
-            loss.outages.insert(
-                name.clone(),
-                duration.map(|duration| EstimateView { ms: duration.ms + detection_ms, ..estimate_view(duration) }),
-            );
-        }
-        if new_marks != old_marks {
-            let vacated = old_marks.into_iter().filter(|(_, mark)| mark.serves()).map(|(node, _)| (node, Mark::Gone));
-            loss.marks.insert(name, vacated.chain(new_marks).collect::<Marks>());
+    for fault in faults {
+        if let ScenarioFault::NodeDown(node) = fault {
+            loss.nodes.push(node.to_string());
         }
     }
-    LossAnswer { answer: describe_loss(&loss), ..loss }
+    loss.nodes.extend(result.connectivity.cut_off.iter().map(ToString::to_string));
+
+    let mut marks_after = current_marks(simulation.state());
+    for (resource, before) in current_marks(state) {
+        let after = marks_after.remove(&resource).unwrap_or_default();
+        let own_outages: Vec<&PredictedOutage> =
+            outages.iter().filter(|outage| outage.instance.resource.as_str() == resource).collect();
+        if is_interrupted(&before, &after, &own_outages) {
+            loss.outages.insert(resource.clone(), outage_duration(spec, &own_outages));
+        }
+        if after != before {
+            loss.marks.insert(resource, with_vacated_nodes(before, after));
+        }
+    }
+    loss.answer = describe_loss(&loss);
+    loss
 }
 
+/// Whether a resource serves after the loss, but on no node without a break. A promoted resource serves only where it
+/// is promoted.
+fn is_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
+    let serving = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
+    for (node, mark) in before {
+        let restarts = outages.iter().any(|outage| outage.node.as_str() == node);
+        if *mark == serving && after.get(node) == Some(&serving) && !restarts {
+            return false;
+        }
+    }
+    after.values().any(|mark| *mark == serving)
+}
+
+/// The longest of the outages, plus the time that it takes to detect the loss. None if it is unknown.
+fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<EstimateView> {
+    let mut duration = estimate_view(outages.iter().filter_map(|outage| outage.lasts).max()?);
+    duration.ms += spec.cluster.detection.suspect_after.as_millis() as u64;
+    Some(duration)
+}
+
+/// Adds `Gone` to the marks after a loss for each node that the resource has left.
+fn with_vacated_nodes(before: Marks, mut after: Marks) -> Marks {
+    for (node, mark) in before {
+        if mark.serves() {
+            after.entry(node).or_insert(Mark::Gone);
+        }
+    }
+    after
+}
+
+/// The worst consequence of a loss, in a few words.
 fn describe_loss(loss: &LossAnswer) -> String {
-    let clause_for = |kind, singular, plural| {
-        names_with_verb(
-            loss.homeless.iter().filter(|unplaced| unplaced.lack == kind).map(|unplaced| &unplaced.resource),
-            singular,
-            plural,
-        )
-    };
-    let duration_text = loss.longest().map_or("a while".to_owned(), format_estimate);
-    (!loss.keeps_quorum)
-        .then(|| "there is no quorum".to_owned())
-        .or_else(|| clause_for(LackView::Nowhere, "stays off", "stay off"))
-        .or_else(|| clause_for(LackView::NotPromoted, "is promoted nowhere", "are promoted nowhere"))
-        .or_else(|| clause_for(LackView::TooFewCopies, "has too few copies", "have too few copies"))
-        .or_else(|| {
-            names_with_verb(loss.outages.keys(), "is", "are")
-                .map(|subject| format!("{subject} down for {duration_text}"))
-        })
-        .unwrap_or_else(|| "nothing stops".to_owned())
+    if !loss.keeps_quorum {
+        return "there is no quorum".to_owned();
+    }
+    for (lack, singular, plural) in [
+        (LackView::Nowhere, "stays off", "stay off"),
+        (LackView::NotPromoted, "is promoted nowhere", "are promoted nowhere"),
+        (LackView::TooFewCopies, "has too few copies", "have too few copies"),
+    ] {
+        let affected = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
+        if let Some(clause) = names_with_verb(affected.map(|unplaced| &unplaced.resource), singular, plural) {
+            return clause;
+        }
+    }
+    outage_clause(loss.outages.keys(), loss.longest()).unwrap_or_else(|| "nothing stops".to_owned())
 }

@@ -1,10 +1,10 @@
-//! The map of a cluster: resources in their order of start, and how each stands on each node. Pure.
+//! The map of a cluster: its resources in their order of start, and the state of each on every node. Pure.
 
-use crate::report::status::causes::is_lost;
+use crate::report::problems::causes::is_lost;
 use crate::report::text::resource_of;
 use crate::types::{CapacityView, HeldUp, MapNode, MapRow, MapView, Mark, Marks, ResourceView, StatusView, Verdict};
 use hafen_model::{AgentRef, NodeId, Resource, ResourceId, Role, Spec};
-use hafen_state::{Membership, Phase, State};
+use hafen_state::{Claim, Membership, Phase, State};
 use petgraph::graph::DiGraph;
 use petgraph::visit::DfsPostOrder;
 use std::collections::BTreeMap;
@@ -12,55 +12,72 @@ use std::collections::BTreeMap;
 /// Parameters that say what a resource is, and that are never secret.
 const DESCRIPTIVE_PARAMS: [&str; 3] = ["ip", "directory", "drbd_resource"];
 
-/// The marks of all resources that have some.
+/// The marks of all resources that have any, by the name of the resource.
 pub fn current_marks(state: &State) -> BTreeMap<String, Marks> {
-    let mut marks: BTreeMap<String, Marks> = BTreeMap::new();
-    let mut set_mark = |name: &ResourceId, node: &NodeId, mark| {
-        marks.entry(name.to_string()).or_default().insert(node.to_string(), mark)
-    };
+    let mut marks = BTreeMap::new();
+    // A later mark replaces an earlier one: a claim says more than a past failure, and that more than an assignment.
     for (instance, assignment) in &state.assignment {
-        set_mark(&instance.resource, &assignment.to.node, Mark::Waits);
+        set_mark(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
     }
     for (key, _) in state.history.iter().filter(|(_, record)| record.fail_count > 0) {
-        set_mark(&key.instance.resource, &key.node, Mark::Failed);
+        set_mark(&mut marks, &key.instance.resource, &key.node, Mark::Failed);
     }
     for (key, claim) in &state.claims {
-        let mark = match () {
-            () if state.nodes.get(&key.node).is_none_or(|node| node.membership == Membership::Suspect) => Mark::Gone,
-            () if claim.failure.is_some() => Mark::Failed,
-            () if !matches!(claim.phase, Phase::Running | Phase::Reloading | Phase::MigratingTo) => Mark::Changes,
-            () if claim.role == Role::Promoted => Mark::Promoted,
-            () => Mark::Runs,
-        };
-        set_mark(&key.instance.resource, &key.node, mark);
+        set_mark(&mut marks, &key.instance.resource, &key.node, claim_mark(state, &key.node, claim));
     }
     marks
 }
 
+fn set_mark(marks: &mut BTreeMap<String, Marks>, resource: &ResourceId, node: &NodeId, mark: Mark) {
+    marks.entry(resource.to_string()).or_default().insert(node.to_string(), mark);
+}
+
+fn claim_mark(state: &State, node: &NodeId, claim: &Claim) -> Mark {
+    if state.nodes.get(node).is_none_or(|member| member.membership == Membership::Suspect) {
+        Mark::Gone
+    } else if claim.failure.is_some() {
+        Mark::Failed
+    } else if !matches!(claim.phase, Phase::Running | Phase::Reloading | Phase::MigratingTo) {
+        Mark::Changes
+    } else if claim.role == Role::Promoted {
+        Mark::Promoted
+    } else {
+        Mark::Runs
+    }
+}
+
+/// The present map. Empty before the first push.
 pub fn map_view(state: &State, status: &StatusView) -> MapView {
     let Some(spec) = state.spec() else { return MapView::default() };
-    let map_node = |name: &NodeId| MapNode {
-        name: name.to_string(),
-        lost: status.nodes.iter().any(|node| node.name == name.as_str() && is_lost(node)),
-        rack: spec.nodes[name].labels.get("rack").cloned(),
-        capacity: scarcest_capacity(spec, state, name),
-    };
-    let mut map = MapView { nodes: spec.resource_nodes().map(map_node).collect(), rows: ordered_rows(spec) }
-        .with(current_marks(state));
-    // The most urgent row of a resource comes first.
-    let row_by_resource: BTreeMap<&str, &ResourceView> =
-        status.resources.iter().rev().map(|row| (resource_of(&row.instance), row)).collect();
+    let mut nodes = Vec::new();
+    for name in spec.resource_nodes() {
+        nodes.push(MapNode {
+            name: name.to_string(),
+            lost: status.nodes.iter().any(|node| node.name == name.as_str() && is_lost(node)),
+            rack: spec.nodes[name].labels.get("rack").cloned(),
+            capacity: scarcest_capacity(spec, state, name),
+        });
+    }
+    let mut map = MapView { nodes, rows: ordered_rows(spec) }.with(current_marks(state));
+
+    // The status lists the most urgent instance of a resource first.
+    let mut most_urgent: BTreeMap<&str, &ResourceView> = BTreeMap::new();
+    for instance in &status.resources {
+        most_urgent.entry(instance.resource()).or_insert(instance);
+    }
     for row in &mut map.rows {
-        if row_by_resource.get(row.name.as_str()).is_some_and(|resource| resource.verdict.held_up == HeldUp::NoQuorum) {
+        let Some(instance) = most_urgent.get(row.name.as_str()) else { continue };
+        if instance.verdict.held_up == HeldUp::NoQuorum {
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
-        row.note = row_by_resource.get(row.name.as_str()).and_then(|resource| row_note(resource, &row.marks));
+        row.note = row_note(instance, &row.marks);
     }
     map
 }
 
-fn row_note(resource: &ResourceView, marks: &Marks) -> Option<String> {
-    Some(match (resource.verdict.verdict, &resource.verdict.held_up) {
+/// A few words about a resource that does not run or is not as desired.
+fn row_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
+    let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
         (Verdict::Keep, _) | (_, HeldUp::NoQuorum) => "is stopped".to_owned(),
         (Verdict::Act, _) => "is on its way".to_owned(),
@@ -68,74 +85,125 @@ fn row_note(resource: &ResourceView, marks: &Marks) -> Option<String> {
         (_, HeldUp::NoNode) => "has no node".to_owned(),
         (_, HeldUp::Failure(_)) => "has failed".to_owned(),
         (_, HeldUp::Unrelated) => "waits".to_owned(),
-    })
+    };
+    Some(note)
 }
 
+/// The capacity of a node of which the largest share is in use.
 fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
-    let capacities = spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0).map(|(name, total)| {
-        let utilizations = state
-            .claims_on(node)
-            .filter_map(|(key, _)| spec.resources.get(&key.instance.resource)?.utilization.get(name));
-        CapacityView {
-            name: name.clone(),
-            used: utilizations.fold(0, |sum, amount| amount.saturating_add(sum)),
-            of: *total,
+    let mut capacities = Vec::new();
+    for (name, &total) in spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0) {
+        let mut used: i64 = 0;
+        for (key, _) in state.claims_on(node) {
+            if let Some(resource) = spec.resources.get(&key.instance.resource)
+                && let Some(&amount) = resource.utilization.get(name)
+            {
+                used = used.saturating_add(amount);
+            }
         }
-    });
-    capacities.max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
+        capacities.push(CapacityView { name: name.clone(), used, of: total });
+    }
+    capacities.into_iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
 }
 
-/// In the order of the documents, except that what starts first stands first, and that a group stays together.
+/// One row without marks for each resource. The members of a group stay together.
 fn ordered_rows(spec: &Spec) -> Vec<MapRow> {
-    let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
-    for top_level in spec.groups.keys().chain(spec.clones.keys()) {
-        top_level_of.extend(spec.primitives_of(top_level).into_iter().map(|member| (member, top_level)));
-    }
-    let mut in_document_order: Vec<_> = spec.resources.iter().collect();
-    in_document_order.sort_by_key(|(_, resource)| resource.rank);
-    let (mut graph, mut graph_indexes) = (DiGraph::<&ResourceId, ()>::new(), BTreeMap::new());
-    for (name, _) in in_document_order {
-        graph_indexes.entry(top_level_of[name]).or_insert_with(|| graph.add_node(top_level_of[name]));
-    }
-    let group_pairs = spec.groups.values().flat_map(|group| group.members.iter().zip(group.members.iter().skip(1)));
-    let order_pairs = spec.orders.values().filter_map(|order| {
-        spec.primitives_of(&order.first.resource).pop().zip(spec.primitives_of(&order.then.resource).first().copied())
-    });
+    let orderings = start_orderings(spec);
     let mut predecessors: BTreeMap<&ResourceId, Vec<String>> = BTreeMap::new();
-    for (first, then) in group_pairs.chain(order_pairs) {
-        predecessors.entry(then).or_default().push(first.to_string());
-        if let [Some(from), Some(to)] = [then, first].map(|name| graph_indexes.get(top_level_of.get(name)?)) {
-            graph.add_edge(*from, *to, ());
-        }
+    for ordering in &orderings {
+        predecessors.entry(ordering.then).or_default().push(ordering.first.to_string());
     }
-    let (facts, node_count) = (hafen_files::template_facts(spec, &BTreeMap::new()), spec.resource_nodes().count());
-    let (mut rows, mut walk) = (Vec::new(), DfsPostOrder::empty(&graph));
-    for start in graph.node_indices() {
-        walk.move_to(start);
-        while let Some(top_level) = walk.next(&graph).map(|index| graph[index]) {
-            rows.extend(spec.primitives_of(top_level).into_iter().map(|name| {
-                let eligible_nodes = facts
-                    .services
-                    .get(name)
-                    .map(|service| &service.eligible_nodes)
-                    .filter(|eligible_nodes| eligible_nodes.len() < node_count);
-                MapRow {
-                    name: name.to_string(),
-                    moves_with: top_level.to_string(),
-                    what: spec.resources.get(name).map(describe_resource).unwrap_or_default(),
-                    after: predecessors.remove(name).unwrap_or_default(),
-                    homes: eligible_nodes
-                        .map(|eligible_nodes| eligible_nodes.iter().map(ToString::to_string).collect()),
-                    ..MapRow::default()
-                }
-            }));
+    let facts = hafen_files::template_facts(spec, &BTreeMap::new());
+    let node_count = spec.resource_nodes().count();
+
+    let mut rows = Vec::new();
+    for top_level in top_level_in_start_order(spec, &orderings) {
+        for name in spec.primitives_of(top_level) {
+            let mut row = MapRow {
+                name: name.to_string(),
+                moves_with: top_level.to_string(),
+                what: spec.resources.get(name).map(describe_resource).unwrap_or_default(),
+                after: predecessors.remove(name).unwrap_or_default(),
+                ..MapRow::default()
+            };
+            if let Some(service) = facts.services.get(name)
+                && service.eligible_nodes.len() < node_count
+            {
+                row.homes = Some(service.eligible_nodes.iter().map(ToString::to_string).collect());
+            }
+            rows.push(row);
         }
     }
     rows
 }
 
+/// Two resources of which one starts directly before the other.
+struct StartOrdering<'a> {
+    first: &'a ResourceId,
+    then: &'a ResourceId,
+}
+
+/// The orderings within groups, followed by those of Order documents.
+fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
+    let mut orderings = Vec::new();
+    for group in spec.groups.values() {
+        for (first, then) in group.members.iter().zip(group.members.iter().skip(1)) {
+            orderings.push(StartOrdering { first, then });
+        }
+    }
+    for order in spec.orders.values() {
+        if let Some(&first) = spec.primitives_of(&order.first.resource).last()
+            && let Some(&then) = spec.primitives_of(&order.then.resource).first()
+        {
+            orderings.push(StartOrdering { first, then });
+        }
+    }
+    orderings
+}
+
+/// The clones, and the groups and resources that are not part of another one. They are in the order of their
+/// documents, except that each comes after those that start before it.
+fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>]) -> Vec<&'a ResourceId> {
+    let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
+    for top_level in spec.groups.keys().chain(spec.clones.keys()) {
+        for member in spec.primitives_of(top_level) {
+            top_level_of.insert(member, top_level);
+        }
+    }
+    let mut in_document_order: Vec<_> = spec.resources.iter().collect();
+    in_document_order.sort_by_key(|(_, resource)| resource.rank);
+
+    // Edges point to what starts earlier, so a post-order walk visits that first. The walk tolerates cycles.
+    let mut graph = DiGraph::<&ResourceId, ()>::new();
+    let mut indexes = BTreeMap::new();
+    for (name, _) in in_document_order {
+        let top_level = top_level_of[name];
+        indexes.entry(top_level).or_insert_with(|| graph.add_node(top_level));
+    }
+    for ordering in orderings {
+        if let Some(&later) = top_level_of.get(ordering.then).and_then(|name| indexes.get(name))
+            && let Some(&earlier) = top_level_of.get(ordering.first).and_then(|name| indexes.get(name))
+        {
+            graph.add_edge(later, earlier, ());
+        }
+    }
+    let mut ordered = Vec::new();
+    let mut walk = DfsPostOrder::empty(&graph);
+    for start in graph.node_indices() {
+        walk.move_to(start);
+        while let Some(index) = walk.next(&graph) {
+            ordered.push(graph[index]);
+        }
+    }
+    ordered
+}
+
+/// The most telling parameter of a resource, or else the name of its agent.
 fn describe_resource(resource: &Resource) -> String {
-    let (AgentRef::Ocf { name, .. } | AgentRef::Foreign { name, .. } | AgentRef::Systemd { unit: name }) =
-        &resource.agent;
-    DESCRIPTIVE_PARAMS.iter().find_map(|param| resource.params.get(*param)).unwrap_or(name).clone()
+    if let Some(value) = DESCRIPTIVE_PARAMS.iter().find_map(|param| resource.params.get(*param)) {
+        return value.clone();
+    }
+    match &resource.agent {
+        AgentRef::Ocf { name, .. } | AgentRef::Foreign { name, .. } | AgentRef::Systemd { unit: name } => name.clone(),
+    }
 }

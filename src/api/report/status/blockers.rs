@@ -8,91 +8,114 @@ use crate::types::HeldUp;
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
 use hafen_plan::{self as plan, Verdict};
 use hafen_state::{OverrideKind, OverrideScope, State};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-impl HeldUp {
-    pub fn from_reason(reason: &Reason) -> Self {
-        if let Some(dependency) = reason.prerequisite() {
-            return Self::Dependency(dependency);
-        }
-        match reason {
-            Reason::NodeLost { node }
-            | Reason::Fencing { node }
-            | Reason::FencingFailed { node, .. }
-            | Reason::NotProvenOff { node, .. }
-            | Reason::NotProbed { node }
-            | Reason::Draining { node } => {
-                Self::Node { name: node.to_string(), unproven_reason: reason.unproven_off_message() }
-            }
-            Reason::NoNode { .. } => Self::NoNode,
-            Reason::FailedBlocked { what: description } => Self::Failure(description.clone()),
-            Reason::Threshold { .. } | Reason::Recover { .. } | Reason::Backoff { .. } => {
-                Self::Failure(reason.to_string())
-            }
-            Reason::InPlace
-            | Reason::Placed
-            | Reason::BetterNode { .. }
-            | Reason::Override { .. }
-            | Reason::Changed
-            | Reason::FilesChanged
-            | Reason::Follows { .. }
-            | Reason::Removed
-            | Reason::Rejoins
-            | Reason::TargetRole
-            | Reason::MultipleActive
-            | Reason::After { .. }
-            | Reason::NoQuorum
-            | Reason::Unmanaged
-            | Reason::SameAs { .. }
-            | Reason::NoTicket { .. }
-            | Reason::NotInThisVersion { .. }
-            | Reason::Told { .. }
-            | Reason::Drift { .. } => Self::Unrelated,
-        }
+/// What holds up an instance for which the planner gives this reason.
+pub fn held_up_by(reason: &Reason) -> HeldUp {
+    if let Some(dependency) = reason.prerequisite() {
+        return HeldUp::Dependency(dependency);
     }
-}
-
-/// What an operator does about a failure that holds an instance up.
-pub fn cleanup_hint(instance: &InstanceId) -> String {
-    format!("`hafen cleanup {}` after mending it", instance.resource)
+    match reason {
+        Reason::NodeLost { node }
+        | Reason::Fencing { node }
+        | Reason::FencingFailed { node, .. }
+        | Reason::NotProvenOff { node, .. }
+        | Reason::NotProbed { node }
+        | Reason::Draining { node } => {
+            HeldUp::Node { name: node.to_string(), unproven_reason: reason.unproven_off_message() }
+        }
+        Reason::NoNode { .. } => HeldUp::NoNode,
+        Reason::FailedBlocked { what: description } => HeldUp::Failure(description.clone()),
+        Reason::Threshold { .. } | Reason::Recover { .. } | Reason::Backoff { .. } => {
+            HeldUp::Failure(reason.to_string())
+        }
+        Reason::InPlace
+        | Reason::Placed
+        | Reason::BetterNode { .. }
+        | Reason::Override { .. }
+        | Reason::Changed
+        | Reason::FilesChanged
+        | Reason::Follows { .. }
+        | Reason::Removed
+        | Reason::Rejoins
+        | Reason::TargetRole
+        | Reason::MultipleActive
+        | Reason::After { .. }
+        | Reason::NoQuorum
+        | Reason::Unmanaged
+        | Reason::SameAs { .. }
+        | Reason::NoTicket { .. }
+        | Reason::NotInThisVersion { .. }
+        | Reason::Told { .. }
+        | Reason::Drift { .. } => HeldUp::Unrelated,
+    }
 }
 
 /// What would give a service a node again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
-    /// To forget its failures.
+    /// `hafen cleanup`, which forgets its failures.
     Cleanup,
-    /// To end the drain of this node.
+    /// `hafen undrain` of this node.
     Undrain(NodeId),
 }
 
 /// The remedies of the instances that have no node.
 pub fn remedies(spec: &Spec, state: &State, verdicts: &BTreeMap<InstanceId, Verdict>) -> BTreeMap<InstanceId, Remedy> {
-    let is_unplaced = |id: &InstanceId| matches!(verdicts.get(id), Some(Verdict::Blocked(Reason::NoNode { .. })));
+    let mut unplaced = BTreeSet::new();
+    for (instance, verdict) in verdicts {
+        if matches!(verdict, Verdict::Blocked(Reason::NoNode { .. })) {
+            unplaced.insert(instance);
+        }
+    }
     let mut remedies = BTreeMap::new();
-    if !verdicts.keys().any(is_unplaced) {
+    if unplaced.is_empty() {
         return remedies;
     }
-    let failed = state.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance);
-    let failed: Vec<&InstanceId> = failed.filter(|id| is_unplaced(id)).collect();
-    if !failed.is_empty() {
-        let without_failures = State { history: BTreeMap::new(), ..state.clone() };
-        let placed = plan::assign(spec, &without_failures).placements;
-        let placed = failed.into_iter().filter(|id| placed.get(*id).is_some_and(Option::is_some));
-        remedies.extend(placed.map(|id| (id.clone(), Remedy::Cleanup)));
+    for instance in placed_after_cleanup(spec, state, &unplaced) {
+        remedies.insert(instance.clone(), Remedy::Cleanup);
     }
-    let mut without_drains = state.clone();
-    without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
-    if without_drains.overrides.len() < state.overrides.len() {
-        let is_drained = |node: &NodeId| {
-            let scope = OverrideScope::Node(node.clone());
-            state.overrides.values().any(|override_| override_.kind == OverrideKind::Drain && override_.scope == scope)
-        };
-        for (id, placement) in plan::assign(spec, &without_drains).placements {
-            if let Some(placement) = placement.filter(|placement| is_unplaced(&id) && is_drained(&placement.node)) {
-                remedies.entry(id).or_insert(Remedy::Undrain(placement.node));
-            }
+    for (instance, node) in placed_on_drained_nodes(spec, state) {
+        if unplaced.contains(&instance) {
+            remedies.entry(instance).or_insert(Remedy::Undrain(node));
         }
     }
     remedies
+}
+
+/// Those of the unplaced instances that have failed, and that would get a node if all failures were cleaned up.
+fn placed_after_cleanup<'a>(spec: &Spec, state: &'a State, unplaced: &BTreeSet<&InstanceId>) -> Vec<&'a InstanceId> {
+    let mut failed = Vec::new();
+    for (key, record) in &state.history {
+        if record.fail_count > 0 && unplaced.contains(&key.instance) {
+            failed.push(&key.instance);
+        }
+    }
+    if failed.is_empty() {
+        return failed;
+    }
+    let without_failures = State { history: BTreeMap::new(), ..state.clone() };
+    let placements = plan::assign(spec, &without_failures).placements;
+    failed.retain(|instance| matches!(placements.get(*instance), Some(Some(_))));
+    failed
+}
+
+/// The instances that would be placed on a drained node if all drains ended, each with that node.
+fn placed_on_drained_nodes(spec: &Spec, state: &State) -> BTreeMap<InstanceId, NodeId> {
+    let drains = state.overrides.values().filter(|override_| override_.kind == OverrideKind::Drain);
+    let drained_scopes: Vec<&OverrideScope> = drains.map(|drain| &drain.scope).collect();
+    let mut placed = BTreeMap::new();
+    if drained_scopes.is_empty() {
+        return placed;
+    }
+    let mut without_drains = state.clone();
+    without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
+    for (instance, placement) in plan::assign(spec, &without_drains).placements {
+        if let Some(placement) = placement
+            && drained_scopes.contains(&&OverrideScope::Node(placement.node.clone()))
+        {
+            placed.insert(instance, placement.node);
+        }
+    }
+    placed
 }

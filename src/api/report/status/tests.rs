@@ -1,14 +1,22 @@
 //! Tests statuses of constructed states.
 
 use super::*;
+use crate::report::overview::overview;
+use crate::report::problems::ALARM_DEGRADES_MS;
 use crate::report::verdicts;
+use crate::types::{Health, LevelView, NodeLoss, ProblemKind, TrustView, Verdict};
 use hafen_model::{
-    ActionKind, BootId, Digest, Epoch, ExecStatus, FencingAction, Incarnation, InstanceDefinition, LogIndex, Reason,
-    Revision, Role, Strength,
+    ActionKind, AttemptId, BootId, Digest, Epoch, ExecStatus, FencingAction, Incarnation, InstanceDefinition, LogIndex,
+    Reason, Revision, Role, Strength,
 };
+use hafen_plan as plan;
 use hafen_plan::Verdict::{Act, Blocked, Keep, Wait};
 use hafen_state::testing::TestCluster;
-use hafen_state::{Alarm, ClaimFailure, FailureKind, NodeState, Override, SwitchOnState};
+use hafen_state::{
+    Alarm, Claim, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, LevelTrustKey, NodeState, Override,
+    OverrideKind, OverrideScope, Phase, SwitchOnState,
+};
+use std::sync::Arc;
 
 const NOW_MS: u64 = 100 * 3600 * 1000;
 
@@ -202,8 +210,10 @@ fn a_clone_without_a_promoted_instance_is_a_problem_after_a_minute() {
     world.add_running(&["db:0@n1", "db:1@n2"]);
     let mut state = State { target: super::tests::state().target, now_ms: 59_000, ..world.state.clone() };
     state.specs.insert(Digest::default(), Arc::new(world.spec.clone()));
-    let has_problem =
-        |state: &State| status_of(state, DEFAULT_CONTEXT).problems.iter().any(|line| line.contains("promoted nowhere"));
+    let has_problem = |state: &State| {
+        let problems = status_of(state, DEFAULT_CONTEXT).detected_problems;
+        problems.iter().any(|problem| matches!(problem.kind, ProblemKind::NotPromoted { .. }))
+    };
     assert!(!has_problem(&state), "its agent may still be looking");
     state.now_ms = 60_000;
     assert!(has_problem(&state));
@@ -497,7 +507,7 @@ fn override_expiry_is_shown_by_the_clock_of_the_answering_node() {
         actual.overrides[0].expires_ms.unwrap() - actual.now_ms
     };
     assert_eq!(remaining_ms(1_020_000), 580_000, "the last tick was 20 s ago");
-    assert_eq!(remaining_ms(30 * 24 * 3_600_000), 600_000, "the clocks were mended since");
+    assert_eq!(remaining_ms(30 * 24 * 3_600_000), 600_000, "the clocks were corrected since");
     assert_eq!(remaining_ms(7), 600_000, "this node's clock is behind");
 }
 
@@ -580,4 +590,35 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     assert!(!notes(&state).contains("quarantined"), "{}", notes(&state));
     state.nodes.get_mut("n2").unwrap().fence_times_ms.push(world.state.now_ms);
     assert!(notes(&state).contains("quarantined: fenced"), "{}", notes(&state));
+}
+
+#[test]
+fn the_overview_offers_to_confirm_only_a_node_that_nothing_proves_off() {
+    let mut lost = state();
+    lost.nodes.insert("n2".into(), member(Membership::Suspect));
+    lost.claims.insert(key("web", "n2"), claim(Phase::Running));
+    let status_with = |verdict| status_of(&lost, StatusContext { verdicts: vec![("web", verdict)], ..DEFAULT_CONTEXT });
+    let commands = |status: &StatusView| -> Vec<String> {
+        overview(&lost, status, &|_| Some(Vec::new())).steps.into_iter().map(|step| step.command).collect()
+    };
+
+    let fencing = status_with(Wait(Reason::Fencing { node: "n2".into() }));
+    let not_heard = ProblemKind::NodeLost { node: "n2".into(), loss: NodeLoss::NotHeard };
+    assert_eq!(fencing.detected_problems[0].kind, not_heard);
+    assert_eq!(fencing.detected_problems[0].waiting, ["web"]);
+    assert_eq!(commands(&fencing), [] as [&str; 0]);
+
+    let unproven = status_with(Blocked(Reason::NotProvenOff { node: "n2".into(), why: "no device".into() }));
+    assert!(unproven.detected_problems[0].kind.needs_fence_confirmation());
+    assert_eq!(commands(&unproven), ["hafen fence confirm n2 --reason 'unplugged it'"]);
+}
+
+#[test]
+fn the_overview_offers_to_acknowledge_a_repeated_alarm_once() {
+    let mut alarmed = state();
+    alarmed.alarms = vec![Alarm::new(LogIndex(1), NOW_MS, "db ran twice: on n1 and n2".into()); 2];
+    let view = overview(&alarmed, &status_of(&alarmed, DEFAULT_CONTEXT), &|_| Some(Vec::new()));
+    assert_eq!(view.problems.len(), 1);
+    assert_eq!(view.steps[0].operation, Some(crate::types::Operation::Acknowledge { about: None }));
+    expect_test::expect!["Take care: db ran twice"].assert_eq(&view.verdict);
 }

@@ -1,4 +1,5 @@
-//! Explains where an event or a rendered file comes from.
+//! Explains the placement of a resource, the causes of an event, and the origin of a rendered file.
 
 pub mod chain;
 pub(crate) mod file;
+pub(super) mod resource;

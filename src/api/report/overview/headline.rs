@@ -1,0 +1,81 @@
+//! The sentence at the top of the overview.
+
+use crate::report::problems;
+use crate::report::text::{format_estimate, names_with_verb, resource_of, timed_actions_with};
+use crate::types::{Health, Impact, PlanView, Problem, StatusView};
+use hafen_model::ActionKind;
+
+/// A problem whose title is longer than this, in bytes, gets a generic headline.
+const MAX_TITLE_LEN: usize = 90;
+
+/// Says what is wrong, and when the cluster will have recovered by itself.
+pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> String {
+    match status.health {
+        Health::NoQuorum => return format!("{} has no quorum", status.node),
+        Health::Unconfigured => return "No manifests were pushed yet".to_owned(),
+        Health::Healthy | Health::Converging | Health::Degraded => {}
+    }
+    if let Some(problem) = worst_problem {
+        if let Some(node) = problem.kind.lost_node() {
+            return lost_node_headline(status, node, problem, plan);
+        }
+        if let Some(instance) = problem.kind.instance() {
+            return instance_headline(instance, problem);
+        }
+    }
+    if let Some(recovery) = describe_recovery(plan) {
+        return recovery;
+    }
+    match worst_problem {
+        Some(problem) => warning_headline(problem),
+        None if status.health == Health::Healthy => "All is well".to_owned(),
+        None => "A change is under way".to_owned(),
+    }
+}
+
+fn lost_node_headline(status: &StatusView, node: &str, problem: &Problem, plan: &PlanView) -> String {
+    if let Some(recovery) = describe_recovery(plan) {
+        format!("{node} is lost. {recovery}")
+    } else if status.resources.iter().all(|row| row.is_settled()) {
+        format!("{node} is lost. No service is down because of it")
+    } else {
+        format!("{node} is lost{}", waiting_clause(problem))
+    }
+}
+
+fn instance_headline(instance: &str, problem: &Problem) -> String {
+    let predicate = match problem.kind.failed_action() {
+        Some(ActionKind::Start) => "does not start",
+        Some(ActionKind::Stop) => "does not stop",
+        _ if problem.kind.failed_on().is_some() => "has failed",
+        _ => "cannot run",
+    };
+    format!("{instance} {predicate}{}", waiting_clause(problem))
+}
+
+fn warning_headline(problem: &Problem) -> String {
+    let title = problems::text::title(&problem.kind);
+    let title = if title.len() <= MAX_TITLE_LEN { &title } else { "something needs attention" };
+    format!("Take care: {title}")
+}
+
+/// A clause such as ", and web waits for it". Empty if nothing waits.
+fn waiting_clause(problem: &Problem) -> String {
+    let resources = problem.waiting.iter().map(|instance| resource_of(instance));
+    match names_with_verb(resources, "waits for it", "wait for it") {
+        Some(clause) => format!(", and {clause}"),
+        None => String::new(),
+    }
+}
+
+/// Which resources will run again and when, such as "db runs in about 9 s". None if the plan starts nothing.
+fn describe_recovery(plan: &PlanView) -> Option<String> {
+    let starts = timed_actions_with(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
+    let ready_in = format_estimate(starts.iter().map(|start| start.ends).max()?);
+    let starting = names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
+    let unplaced = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
+    Some(match names_with_verb(unplaced, "stays off", "stay off") {
+        Some(staying_off) => format!("{staying_off}; {starting} in {ready_in}"),
+        None => format!("{starting} in {ready_in}"),
+    })
+}

@@ -1,0 +1,149 @@
+//! Finds the steps that help with a problem. Each operation is tried with the planner before it is suggested.
+
+use crate::report::planned::predict;
+use crate::report::text::{describe_impact, label_and_command, resource_of};
+use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, StatusView, StepView, TrialView};
+use hafen_model::Kind;
+use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
+
+/// How many overrides are tried as the cause of a problem. Each costs a plan.
+const MAX_OVERRIDES_TRIED: usize = 3;
+
+/// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
+/// reports do not depend on `operate`.
+pub type OperationCommands<'a> = &'a dyn Fn(&OperateRequest) -> Option<Vec<Command>>;
+
+/// The operation that ends an override. None if there is no such operation.
+pub fn operation_to_end(override_: &Override) -> Option<Operation> {
+    let mut node = None;
+    let mut resource = None;
+    match &override_.scope {
+        OverrideScope::Cluster => {}
+        OverrideScope::Node(name) => node = Some(name.to_string()),
+        OverrideScope::Resource(name) => resource = Some(name.to_string()),
+    }
+    match override_.kind {
+        OverrideKind::Drain => Some(Operation::Undrain { node: node? }),
+        OverrideKind::Move { .. } | OverrideKind::Ban { .. } => Some(Operation::Unmove { resource: resource? }),
+        OverrideKind::Maintenance => Some(Operation::EndMaintenance { node, resource }),
+        OverrideKind::Stop => Some(Operation::Start { resource: resource? }),
+        OverrideKind::Suspend => Some(Operation::Resume),
+        OverrideKind::Disarm | OverrideKind::Shutdown | OverrideKind::Fence | OverrideKind::TestFence { .. } => None,
+    }
+}
+
+pub(super) struct StepAdviser<'a> {
+    pub state: &'a State,
+    pub status: &'a StatusView,
+    pub commands_of: OperationCommands<'a>,
+}
+
+impl StepAdviser<'_> {
+    /// The steps for the worst problem, or else for a commit on trial. The best step comes first.
+    pub fn steps(&self, problem: Option<&ProblemKind>) -> Vec<StepView> {
+        if let Some(problem) = problem
+            && let Some(instance) = problem.instance()
+        {
+            return match problem.failed_on() {
+                Some(_) => self.steps_after_failure(resource_of(instance)),
+                None => self.steps_to_unblock(resource_of(instance)),
+            };
+        }
+        let mut steps = Vec::new();
+        if let Some(problem @ ProblemKind::NodeLost { node, .. }) = problem
+            && problem.needs_fence_confirmation()
+        {
+            let confirm_off = Operation::ConfirmOff { node: node.clone(), boot: None };
+            steps.extend(self.step(confirm_off, "Only if you have seen that it is off: "));
+        } else if self.status.rollout.trial == TrialView::On {
+            let revision = self.status.target.as_ref().map(|target| target.revision.clone());
+            steps.extend(self.step(Operation::Confirm { revision }, "It is on trial. "));
+            steps.extend(self.step(Operation::Rollback, ""));
+        } else if let Some(ProblemKind::Alarm { .. }) = problem {
+            steps.extend(self.step(Operation::Acknowledge { about: None }, ""));
+        }
+        steps
+    }
+
+    /// The steps for a resource that has failed.
+    fn steps_after_failure(&self, resource: &str) -> Vec<StepView> {
+        let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
+        let retry = self.step(cleanup, "If you have mended the cause on the node: ");
+        let edit = self.edit_step(resource);
+        // A retry that is under way also starts the resource, so a plan alone does not show that the commit is to blame.
+        if self.changed_since_last_good(resource)
+            && let Some(rollback) = self.step_that_starts(Operation::Rollback, resource)
+        {
+            return [Some(rollback), edit, retry].into_iter().flatten().collect();
+        }
+        [retry, edit].into_iter().flatten().collect()
+    }
+
+    /// The steps for a resource that cannot run although it has not failed.
+    fn steps_to_unblock(&self, resource: &str) -> Vec<StepView> {
+        let mut steps = Vec::new();
+        for operation in self.state.overrides.values().filter_map(operation_to_end).take(MAX_OVERRIDES_TRIED) {
+            steps.extend(self.step_that_starts(operation, resource));
+        }
+        steps.extend(self.step_that_starts(Operation::Rollback, resource));
+        steps.extend(self.edit_step(resource));
+        steps
+    }
+
+    /// Whether the target runs the resource differently than the last good target did.
+    fn changed_since_last_good(&self, resource: &str) -> bool {
+        let Some(current) = self.state.spec() else { return false };
+        let Some(last_good) = self.state.last_good_spec() else { return false };
+        let (Some(new), Some(old)) = (current.resources.get(resource), last_good.resources.get(resource)) else {
+            return true;
+        };
+        !new.has_same_run_settings(old) || !current.has_same_extras(last_good, &resource.into())
+    }
+
+    /// The step to edit the manifest of a resource. None if no manifest has it.
+    fn edit_step(&self, resource: &str) -> Option<StepView> {
+        let origin = self.state.spec()?.origin(Kind::Resource, resource)?;
+        Some(StepView {
+            label: format!("Edit {resource}"),
+            result: format!("Opens {}. You see the plan before it counts", origin.file),
+            command: "git push".into(),
+            operation: None,
+            at: Some(origin.to_string()),
+        })
+    }
+
+    /// The step for an operation, with `preface` before its predicted result. None if it would be refused.
+    fn step(&self, operation: Operation, preface: &str) -> Option<StepView> {
+        let plan = self.dry_run(&operation)?;
+        Some(step_view(operation, preface, &plan))
+    }
+
+    /// The step for an operation. None if it would be refused, or would not start the resource.
+    fn step_that_starts(&self, operation: Operation, resource: &str) -> Option<StepView> {
+        let plan = self.dry_run(&operation)?;
+        if !plan.actions.iter().any(|action| resource_of(&action.object) == resource && action.impact != Impact::Stop) {
+            return None;
+        }
+        Some(step_view(operation, "", &plan))
+    }
+
+    /// The plan that would follow from an operation. None if it would be refused.
+    fn dry_run(&self, operation: &Operation) -> Option<PlanView> {
+        let request = OperateRequest {
+            operation: operation.clone(),
+            reason: "tried".into(),
+            expires_ms: None,
+            lasts_ms: None,
+            dry_run: true,
+            force: false,
+        };
+        let commands = (self.commands_of)(&request)?;
+        predict(self.state, commands, self.status.now_ms).ok()
+    }
+}
+
+fn step_view(operation: Operation, preface: &str, plan: &PlanView) -> StepView {
+    let (label, command) = label_and_command(&operation);
+    let result = format!("{preface}{}", describe_impact(plan));
+    StepView { label, result, command, operation: Some(operation), at: None }
+}

@@ -1,0 +1,226 @@
+//! Traces the instances that are held up to their root causes: lost nodes, and instances that nothing else holds up.
+//!
+//! Input → output: the nodes and rows of a status → one [`Problem`] for each root cause. Pure.
+//!
+//! Invariant: an instance that only waits for a cause is listed in the problem of that cause, and has none of its own.
+
+use super::Detector;
+use crate::types::{
+    HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
+};
+use hafen_model::InstanceId;
+use hafen_model::compat::FailureText;
+use hafen_state::{ClaimKey, OpRecord};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The root causes, the worst first.
+pub(super) fn root_causes(detector: &Detector<'_>) -> Vec<Problem> {
+    let mut finder = CauseFinder { detector, lost_nodes: BTreeMap::new(), held_up_rows: BTreeMap::new() };
+    for node in detector.nodes.iter().filter(|node| is_lost(node)) {
+        finder.lost_nodes.insert(&node.name, node);
+    }
+    let rows: Vec<&ResourceView> = detector.resources.iter().filter(|row| finder.is_held_up(row)).collect();
+    for &row in &rows {
+        finder.held_up_rows.entry(&row.instance).or_insert(row);
+        finder.held_up_rows.entry(row.resource()).or_insert(row);
+    }
+
+    // The rows are sorted by urgency, so the causes are ordered by their first row.
+    let mut causes = Vec::new();
+    let mut rows_by_cause: BTreeMap<RootCause, Vec<&ResourceView>> = BTreeMap::new();
+    for row in rows {
+        let cause = finder.root_cause_of(row);
+        causes.push(cause);
+        rows_by_cause.entry(cause).or_default().push(row);
+    }
+    // A lost node is a problem even if nothing waits for it.
+    for &name in finder.lost_nodes.keys() {
+        causes.push(RootCause::Node(name));
+        rows_by_cause.entry(RootCause::Node(name)).or_default();
+    }
+
+    let mut problems = Vec::new();
+    for cause in causes {
+        if let Some(rows) = rows_by_cause.remove(&cause) {
+            problems.push(finder.problem(cause, &rows));
+        }
+    }
+    problems
+}
+
+/// Whether a node that should be online is not, or is about to be fenced.
+pub fn is_lost(node: &NodeView) -> bool {
+    match node.membership {
+        MembershipView::Suspect | MembershipView::Fenced => true,
+        MembershipView::Online => is_silent(node),
+        // A node that has not joined yet is not a failure.
+        MembershipView::Absent | MembershipView::Joining | MembershipView::Left => false,
+    }
+}
+
+/// Whether all links to a node are down. The answering node has no links to itself, and none to a node that was left
+/// behind.
+pub fn is_silent(node: &NodeView) -> bool {
+    node.left_behind || (!node.links.is_empty() && node.links.iter().all(|link| !link.up))
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum RootCause<'a> {
+    /// A key of [`CauseFinder::lost_nodes`].
+    Node(&'a str),
+    /// A key of [`CauseFinder::held_up_rows`].
+    Instance(&'a str),
+}
+
+struct CauseFinder<'a> {
+    detector: &'a Detector<'a>,
+    lost_nodes: BTreeMap<&'a str, &'a NodeView>,
+    /// The most urgent row that is held up, by the name of its instance and by the name of its resource.
+    held_up_rows: BTreeMap<&'a str, &'a ResourceView>,
+}
+
+/// The latest failure of an instance on one node.
+struct RecordedFailure<'a> {
+    key: ClaimKey,
+    record: &'a OpRecord,
+}
+
+impl<'a> CauseFinder<'a> {
+    fn is_held_up(&self, row: &ResourceView) -> bool {
+        match row.verdict.verdict {
+            Verdict::Blocked => true,
+            Verdict::Wait => match &row.verdict.held_up {
+                // The first line of the status already says that there is no quorum.
+                HeldUp::NoQuorum => false,
+                HeldUp::Node { name, .. } => row.phase.is_none() || self.lost_nodes.contains_key(name.as_str()),
+                HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::NoNode | HeldUp::Failure(_) => row.phase.is_none(),
+            },
+            Verdict::Keep | Verdict::Act => false,
+        }
+    }
+
+    /// Follows the dependencies of a row to the first one that does not wait for another instance.
+    fn root_cause_of(&self, row: &'a ResourceView) -> RootCause<'a> {
+        let mut current = row;
+        // Instances may wait for each other in a cycle.
+        let mut visited = BTreeSet::new();
+        while let HeldUp::Dependency(name) = &current.verdict.held_up
+            && let Some(blocker) = self.held_up_rows.get(name.as_str()).copied()
+            && visited.insert(current.instance.as_str())
+        {
+            current = blocker;
+        }
+        let lost_node = match &current.verdict.held_up {
+            HeldUp::Node { name, .. } => self.lost_nodes.get(name.as_str()),
+            HeldUp::NoNode => self.lost_nodes.values().next(),
+            HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::Failure(_) | HeldUp::NoQuorum => None,
+        };
+        match lost_node {
+            Some(node) => RootCause::Node(&node.name),
+            None => RootCause::Instance(&current.instance),
+        }
+    }
+
+    /// The problem of a cause that holds up these rows.
+    fn problem(&self, cause: RootCause<'a>, rows: &[&ResourceView]) -> Problem {
+        let mut waiting: BTreeSet<String> = rows.iter().map(|row| row.instance.clone()).collect();
+        let problem = match cause {
+            RootCause::Node(name) => self.node_problem(self.lost_nodes[name], rows),
+            RootCause::Instance(name) => {
+                waiting.remove(name);
+                self.instance_problem(name, self.held_up_rows[name])
+            }
+        };
+        Problem { waiting: waiting.into_iter().collect(), ..problem }
+    }
+
+    fn node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
+        let kind = ProblemKind::NodeLost { node: node.name.clone(), loss: self.node_loss(node, rows) };
+        Problem { since_ms: node.last_known_ms.or(node.since_ms), ..kind.into() }
+    }
+
+    fn node_loss(&self, node: &NodeView, rows: &[&ResourceView]) -> NodeLoss {
+        let input = self.detector.input;
+        if node.membership == MembershipView::Fenced {
+            return NodeLoss::Fenced;
+        }
+        // A node can be suspect although it is heard, because its stop failed or it does not follow the log.
+        if node.is_heard(input.node.as_str())
+            && let Some(member) = input.state.nodes.get(node.name.as_str())
+            && let Some(suspicion) = &member.suspicion
+        {
+            return NodeLoss::Suspect { reason: suspicion.reason.clone() };
+        }
+        if node.left_behind && node.membership == MembershipView::Online {
+            return NodeLoss::LeftBehind { join_grace: input.state.spec().map(|spec| spec.cluster.join_grace) };
+        }
+        for row in rows.iter().filter(|row| row.verdict.verdict == Verdict::Blocked) {
+            if let HeldUp::Node { name, unproven_reason: Some(reason) } = &row.verdict.held_up
+                && *name == node.name
+            {
+                return NodeLoss::NotProvenOff { reason: reason.clone() };
+            }
+        }
+        if let Some(last_attempt) = self.detector.fencing.iter().find(|attempt| attempt.node == node.name)
+            && last_attempt.outcome.is_unsuccessful()
+        {
+            return NodeLoss::FencingFailed { error: last_attempt.error.clone() };
+        }
+        NodeLoss::NotHeard
+    }
+
+    fn instance_problem(&self, name: &str, row: &ResourceView) -> Problem {
+        let instance = name.to_owned();
+        let suggestion = row.verdict.next.clone();
+        let failures = self.recorded_failures(row);
+        if let Some(latest) = failures.iter().max_by_key(|failure| failure.record.last_failure_ms) {
+            let failure = summarize_failures(latest, &failures);
+            let kind = ProblemKind::InstanceFailed { instance, key: latest.key.clone(), failure, suggestion };
+            let since_ms = failures.iter().map(|failure| failure.record.last_failure_ms).min();
+            return Problem { since_ms, ..kind.into() };
+        }
+        let reason = match &row.verdict.held_up {
+            HeldUp::Failure(description) => description.clone(),
+            _ => row.verdict.reason.clone(),
+        };
+        if row.verdict.verdict == Verdict::Blocked {
+            ProblemKind::InstanceBlocked { instance, reason, suggestion }.into()
+        } else {
+            ProblemKind::InstanceWaiting { instance, reason, suggestion }.into()
+        }
+    }
+
+    /// The failures of the row's instance on all nodes. Empty if something else holds it up.
+    fn recorded_failures(&self, row: &ResourceView) -> Vec<RecordedFailure<'a>> {
+        let HeldUp::Failure(_) = row.verdict.held_up else { return Vec::new() };
+        let Ok(instance) = row.instance.parse::<InstanceId>() else { return Vec::new() };
+        let state = self.detector.input.state;
+        let mut failures = Vec::new();
+        for node in state.nodes.keys() {
+            let key = ClaimKey { instance: instance.clone(), node: node.clone() };
+            if let Some(record) = state.history.get(&key)
+                && record.fail_count > 0
+                && !record.last_failure.is_empty()
+            {
+                failures.push(RecordedFailure { key, record });
+            }
+        }
+        failures
+    }
+}
+
+impl RecordedFailure<'_> {
+    fn parse(&self) -> Option<FailureText<'_>> {
+        FailureText::parse(&self.record.last_failure, &self.key)
+    }
+}
+
+/// The latest failure, with all nodes on which the same action failed.
+fn summarize_failures(latest: &RecordedFailure<'_>, failures: &[RecordedFailure<'_>]) -> InstanceFailure {
+    let Some(FailureText { action, outcome }) = latest.parse() else {
+        return InstanceFailure::Other { message: latest.record.last_failure.clone() };
+    };
+    let of_same_action = failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
+    let nodes = of_same_action.map(|failure| failure.key.node.to_string()).collect();
+    InstanceFailure::Action { action, nodes, outcome: outcome.to_owned() }
+}

@@ -1,0 +1,99 @@
+//! Detects the problems that follow from the state alone, and that degrade the cluster although all services run.
+//!
+//! The daemon merges these with its own conditions, and passes all of them to the status as messages.
+
+use super::text;
+use crate::types::ProblemKind;
+use hafen_model::{NodeId, ResourceId, Spec};
+use hafen_state::{LevelTrustKey, Membership, PrimaryRecord, State};
+
+/// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
+const CATCH_UP_GRACE_MS: u64 = 15_000;
+
+/// The messages about files, replicas, fencing and the forge. `now_ms` is the present agreed time.
+pub fn degrading_conditions(state: &State, now_ms: u64) -> Vec<String> {
+    let mut kinds = Vec::new();
+    for files in state.unsettled_files().iter().filter(|files| !files.is_under_way()) {
+        kinds.push(ProblemKind::Condition { message: files.to_string() });
+    }
+    if let Some(spec) = state.spec() {
+        kinds.extend(replica_problems(spec, state, now_ms));
+        kinds.extend(unproven_fencing(spec, state));
+    }
+    kinds.extend(unreachable_forge(state));
+    kinds.into_iter().map(|kind| text::line(&kind.into())).collect()
+}
+
+fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {
+    let mut problems = Vec::new();
+    for (resource, primary) in state.primaries.iter().filter(|(resource, _)| spec.files.has_promote_if(resource)) {
+        let file_set = spec.files.of_resource(resource);
+        for node in &primary.diverged {
+            if file_set.is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {
+                problems.push(ProblemKind::ReplicaDiverged { resource: resource.clone(), node: node.clone() });
+            }
+        }
+        let is_catching_up = state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + CATCH_UP_GRACE_MS);
+        match state.serving_primary(resource) {
+            Some(_) if is_catching_up => {}
+            Some((key, _)) => problems.extend(standby_problems(spec, state, resource, &key.node)),
+            None => problems.extend(missing_primary(spec, state, resource, primary)),
+        }
+    }
+    problems
+}
+
+/// The running replicas that could not take over from a serving primary, or the fact that none runs.
+fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
+    let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
+    let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
+    let wants_replicas = state.limits(resource).is_some_and(|limits| limits.total > 1);
+    if standby_nodes.is_empty() && wants_replicas {
+        return vec![ProblemKind::NoReplica { resource: resource.clone(), primary: primary.clone() }];
+    }
+    let mut problems = Vec::new();
+    for node in standby_nodes {
+        if let Some(reason) = state.behind_reason(spec, resource, node) {
+            problems.push(ProblemKind::ReplicaBehind { resource: resource.clone(), node: node.clone(), reason });
+        }
+    }
+    problems
+}
+
+/// None if an online node is known to have all writes, or if no eligible node is online.
+fn missing_primary(spec: &Spec, state: &State, resource: &ResourceId, primary: &PrimaryRecord) -> Option<ProblemKind> {
+    let online_nodes = spec.files.of_resource(resource)?.eligible_nodes.keys().filter(|node| state.is_online(node));
+    if online_nodes.clone().any(|node| state.behind_reason(spec, resource, node).is_none()) {
+        return None;
+    }
+    let most_current_node = online_nodes.max_by_key(|node| primary.current_until_ms.get(*node))?;
+    Some(ProblemKind::NoCurrentReplica {
+        resource: resource.clone(),
+        newest_data_on: primary.node.as_ref().or(primary.in_sync.first()).cloned(),
+        candidate: most_current_node.clone(),
+    })
+}
+
+/// Fencing that is disabled although it is needed, or that is not known to work.
+fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
+    if !spec.cluster.fencing.enabled {
+        return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
+    }
+    let mut levels = Vec::new();
+    for (name, node) in state.nodes.iter().filter(|(_, node)| node.membership != Membership::Left) {
+        let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
+        for level in 0..level_count {
+            let Some(digest) = State::level_digest(node, level) else { continue };
+            if !state.trust.contains_key(&LevelTrustKey { node: name.clone(), level, digest }) {
+                levels.push((name.clone(), level + 1));
+            }
+        }
+    }
+    if levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels }) }
+}
+
+fn unreachable_forge(state: &State) -> Option<ProblemKind> {
+    let failure = state.outbox.failing.as_ref()?;
+    let provider = state.forge_config()?.provider;
+    Some(ProblemKind::ForgeUnreachable { provider, since_ms: failure.since_ms, reason: failure.reason.clone() })
+}

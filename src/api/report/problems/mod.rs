@@ -1,0 +1,193 @@
+//! Detects the reasons why a cluster is not healthy.
+//!
+//! Input → output: the state and the rows of a status → [`Problem`]s, the worst first. Pure.
+//!
+//! Deliberately absent: wording, which is in [`text`].
+
+pub(crate) mod causes;
+mod conditions;
+pub(crate) mod text;
+
+pub use conditions::degrading_conditions;
+
+use super::status::StatusInput;
+use crate::types::{DeviceView, DiskView, FencingView, MembershipView, NodeView, Problem, ProblemKind, ResourceView};
+use hafen_model::{ResourceId, Role};
+use hafen_plan as plan;
+use hafen_state::deploy::rollout::Trial;
+use hafen_state::{SECTIONS_LEVEL, State};
+use std::collections::BTreeSet;
+
+/// How long an alarm keeps the cluster degraded if nothing ends it. An operator who looks once a day then sees it.
+pub(crate) const ALARM_DEGRADES_MS: u64 = 24 * 3600 * 1000;
+
+/// How long an agent may take, after its start, until it allows a promotion.
+const PROMOTION_GRACE_MS: u64 = 60_000;
+
+/// The parts of a status in which problems are detected.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Detector<'a> {
+    pub input: &'a StatusInput<'a>,
+    pub nodes: &'a [NodeView],
+    pub resources: &'a [ResourceView],
+    /// The newest attempt first.
+    pub fencing: &'a [FencingView],
+    pub devices: &'a [DeviceView],
+    pub disks: &'a [DiskView],
+}
+
+impl Detector<'_> {
+    /// All problems, the worst first.
+    pub fn detect(&self) -> Vec<Problem> {
+        let mut kinds = Vec::new();
+        kinds.extend(self.rebooted_nodes());
+        kinds.extend(self.unpromoted_resources());
+        kinds.extend(self.missing_agents());
+        kinds.extend(self.failed_fencing());
+        kinds.extend(self.unusable_devices());
+        kinds.extend(self.down_links());
+        kinds.extend(self.open_alarms());
+        kinds.extend(self.failed_rollout());
+        kinds.extend(self.daemon_conditions());
+        kinds.extend(self.faulty_disks());
+
+        let mut problems = causes::root_causes(self);
+        problems.extend(kinds.into_iter().map(Problem::from));
+        // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.
+        let mut seen_lines = BTreeSet::new();
+        problems.retain(|problem| seen_lines.insert(text::line(problem)));
+        problems
+    }
+
+    /// A lost node is one problem, which covers its fencing, its devices and its links.
+    fn is_lost(&self, name: &str) -> bool {
+        self.nodes.iter().any(|node| node.name == name && causes::is_lost(node))
+    }
+
+    fn rebooted_nodes(&self) -> Vec<ProblemKind> {
+        let rebooted = self.nodes.iter().filter(|node| self.input.has_rebooted(&node.name));
+        rebooted.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
+    }
+
+    fn unpromoted_resources(&self) -> Vec<ProblemKind> {
+        let state = self.input.state;
+        let Some(spec) = self.input.spec() else { return Vec::new() };
+        // Planning is expensive, so skip it in the usual case that everything is promoted.
+        let promotable_clones = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
+        if promotable_clones.flat_map(|(name, _)| spec.primitives_of(name)).all(|name| is_promoted(state, name)) {
+            return Vec::new();
+        }
+        let mut problems = Vec::new();
+        for unpromoted in plan::unpromoted_resources(spec, state, &plan::assign(spec, state)) {
+            if state.now_ms.saturating_sub(unpromoted.since_ms) >= PROMOTION_GRACE_MS {
+                problems.push(ProblemKind::NotPromoted { resource: unpromoted.resource, reason: unpromoted.reason });
+            }
+        }
+        problems
+    }
+
+    fn missing_agents(&self) -> Vec<ProblemKind> {
+        let Some(spec) = self.input.spec() else { return Vec::new() };
+        let mut problems = Vec::new();
+        for plan::MissingAgent { resource, node, reason } in plan::missing_agents(spec, self.input.state) {
+            // A resource that is down already has a problem of its own.
+            if !self.is_down(&resource) {
+                problems.push(ProblemKind::AgentMissing { resource, node, probe_text: reason });
+            }
+        }
+        problems
+    }
+
+    /// Whether an instance of this resource should run and does not.
+    fn is_down(&self, resource: &ResourceId) -> bool {
+        self.resources.iter().any(|row| row.resource() == resource.as_str() && row.phase.is_none() && !row.is_settled())
+    }
+
+    fn failed_fencing(&self) -> Option<ProblemKind> {
+        let last_attempt = self.fencing.first()?;
+        if !last_attempt.outcome.is_unsuccessful() || self.is_lost(&last_attempt.node) {
+            return None;
+        }
+        Some(ProblemKind::FencingFailed { node: last_attempt.node.clone() })
+    }
+
+    fn unusable_devices(&self) -> Vec<ProblemKind> {
+        let mut problems = Vec::new();
+        for device in self.devices {
+            if let Some(first_fault) = device.failing.first()
+                && self.is_needed(device)
+            {
+                problems.push(ProblemKind::DeviceUnusable {
+                    device: device.name.clone(),
+                    nodes: device.failing.iter().map(|fault| fault.node.clone()).collect(),
+                    reason: first_fault.why.clone(),
+                });
+            }
+        }
+        problems
+    }
+
+    /// Whether the device fences any node that is not lost.
+    fn is_needed(&self, device: &DeviceView) -> bool {
+        let Some(spec) = self.input.spec() else { return false };
+        spec.nodes.iter().any(|(name, node)| {
+            node.fencing.iter().flatten().any(|id| id.as_str() == device.name) && !self.is_lost(name.as_str())
+        })
+    }
+
+    fn down_links(&self) -> Vec<ProblemKind> {
+        let mut problems = Vec::new();
+        for node in self.nodes {
+            if node.membership != MembershipView::Online || causes::is_lost(node) {
+                continue;
+            }
+            let links: Vec<u32> = node.links.iter().filter(|link| !link.up).map(|link| link.link).collect();
+            if !links.is_empty() {
+                problems.push(ProblemKind::LinksDown { node: node.name.clone(), links });
+            }
+        }
+        problems
+    }
+
+    fn open_alarms(&self) -> Vec<ProblemKind> {
+        let state = self.input.state;
+        let mut problems = Vec::new();
+        for alarm in state.alarms.iter().rev() {
+            let is_recent = self.input.now_ms().saturating_sub(alarm.at_ms) < ALARM_DEGRADES_MS;
+            if is_recent && state.alarm_end_reason(alarm).is_none() {
+                // An alarm with a known cause ends by itself.
+                let needs_ack = alarm.cause.is_none() && state.feature_level >= SECTIONS_LEVEL;
+                problems.push(ProblemKind::Alarm { message: alarm.text.clone(), needs_ack });
+            }
+        }
+        problems
+    }
+
+    fn failed_rollout(&self) -> Option<ProblemKind> {
+        let state = self.input.state;
+        if let Trial::Failed { reason, .. } = &state.rollout.trial {
+            return Some(match state.last_good {
+                Some(_) => ProblemKind::TargetUnconfirmed { reason: reason.clone() },
+                None => ProblemKind::NoGoodTarget { reason: reason.clone() },
+            });
+        }
+        let tip = state.rollout.git_tip.as_ref()?;
+        let held = state.rollout.held.iter().find(|held| held.revision == *tip);
+        let reason = held.map(|held| held.reason.clone()).unwrap_or_default();
+        Some(ProblemKind::RolledBack { revision: tip.clone(), reason })
+    }
+
+    fn daemon_conditions(&self) -> Vec<ProblemKind> {
+        self.input.conditions.iter().map(|message| ProblemKind::Condition { message: message.clone() }).collect()
+    }
+
+    fn faulty_disks(&self) -> Vec<ProblemKind> {
+        // The copies of a disk are expected to be unusable while its image is being written.
+        let faulty = self.disks.iter().filter(|disk| !disk.troubles.is_empty() && disk.filled.is_none());
+        faulty.map(|disk| ProblemKind::DiskFaulty { disk: disk.name.clone(), faults: disk.troubles.clone() }).collect()
+    }
+}
+
+fn is_promoted(state: &State, resource: &ResourceId) -> bool {
+    state.claims_of(resource).any(|(_, claim)| claim.role == Role::Promoted)
+}

@@ -1,0 +1,279 @@
+//! The wording of problems and of their next steps.
+//!
+//! [`describe`] has one arm for each kind of problem. `hafen status`, the overview and the console all show the text
+//! that it produces.
+
+use crate::report::text::{format_timestamp, join_names, names_with_verb};
+use crate::types::compat::{resource_of, without_details};
+use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
+use hafen_model::compat::{self, Advice};
+use hafen_model::{NodeId, ResourceId, duration};
+
+/// The line of a problem in `hafen status`, such as "n2 is not heard; db waits for it. Next: `hafen events`".
+pub fn line(problem: &Problem) -> String {
+    let ProblemView { what: mut line, next, .. } = view(problem);
+    if let Some(waiting) = names_with_verb(&problem.waiting, "waits for it", "wait for it") {
+        line += &format!("; {waiting}");
+    }
+    if let Some(next_step) = next {
+        line += &format!(". Next: {next_step}");
+    }
+    line
+}
+
+/// The problem as the overview lists it.
+pub fn view(problem: &Problem) -> ProblemView {
+    let kind = &problem.kind;
+    let Description { mut summary, detail, next_step } = describe(kind);
+    if let Some(detail) = detail {
+        summary += &format!(": {detail}");
+    }
+    ProblemView {
+        what: summary,
+        node: kind.lost_node().map(str::to_owned),
+        instance: kind.instance().map(str::to_owned),
+        failed_on: kind.failed_on().map(ToString::to_string),
+        since_ms: problem.since_ms,
+        affects: problem.waiting.clone(),
+        next: next_step,
+    }
+}
+
+/// The problem without its details, for a headline.
+pub fn title(kind: &ProblemKind) -> String {
+    match kind {
+        ProblemKind::Alarm { message, .. } | ProblemKind::Condition { message } => without_details(message).to_owned(),
+        _ => describe(kind).summary,
+    }
+}
+
+/// What an operator does about a failure that keeps a resource from running.
+pub fn cleanup_step(resource: &ResourceId) -> String {
+    format!("`hafen cleanup {resource}` after mending it")
+}
+
+/// The parts of the text of a problem.
+struct Description {
+    summary: String,
+    /// Follows the summary after a colon.
+    detail: Option<String>,
+    /// What to do, with the command in backticks.
+    next_step: Option<String>,
+}
+
+impl Description {
+    fn new(summary: impl Into<String>) -> Self {
+        Self { summary: summary.into(), detail: None, next_step: None }
+    }
+
+    fn detail(self, detail: impl Into<String>) -> Self {
+        Self { detail: Some(detail.into()), ..self }
+    }
+
+    fn next_step(self, next_step: impl Into<String>) -> Self {
+        Self { next_step: Some(next_step.into()), ..self }
+    }
+}
+
+fn describe(kind: &ProblemKind) -> Description {
+    match kind {
+        ProblemKind::NodeLost { node, loss } => describe_node_loss(node, loss),
+        ProblemKind::NodeRebooted { node } => {
+            Description::new(format!("{node} has booted anew, and has not joined yet"))
+        }
+        ProblemKind::LinksDown { node, links } => {
+            let links: Vec<String> = links.iter().map(ToString::to_string).collect();
+            Description::new(format!("link {} to {node} is down", links.join(", ")))
+        }
+
+        ProblemKind::InstanceFailed { instance, key, failure, suggestion } => {
+            let summary = match failure {
+                InstanceFailure::Action { action, nodes, outcome } => {
+                    let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+                    format!("{action} of {} on {} {outcome}", key.instance, join_names(&nodes))
+                }
+                InstanceFailure::Other { message } => format!("{} failed on {}: {message}", key.instance, key.node),
+            };
+            let next_step = suggestion.clone().unwrap_or_else(|| format!("`hafen output {instance}`"));
+            Description::new(without_full_stop(&summary)).next_step(next_step)
+        }
+        ProblemKind::InstanceBlocked { instance, reason, suggestion } => {
+            Description::new(format!("{instance} is blocked"))
+                .detail(without_full_stop(reason))
+                .next_step(suggestion.clone().unwrap_or_else(|| why_step(instance)))
+        }
+        ProblemKind::InstanceWaiting { instance, reason, suggestion } => {
+            Description::new(format!("{instance} does not run"))
+                .detail(without_full_stop(reason))
+                .next_step(suggestion.clone().unwrap_or_else(|| why_step(instance)))
+        }
+        ProblemKind::StartRetried { message, .. } => {
+            Description::new(format!("{}. It is being tried again", message.trim_end_matches([' ', ':', '.'])))
+        }
+        ProblemKind::NotPromoted { resource, reason } => {
+            Description::new(format!("{resource} runs, but is promoted nowhere"))
+                .detail(reason)
+                .next_step(why_step(resource.as_str()))
+        }
+        ProblemKind::AgentMissing { resource, node, probe_text } => describe_missing_agent(resource, node, probe_text),
+
+        ProblemKind::ReplicaDiverged { resource, node } => Description::new(format!(
+            "{resource} on {node} may have writes that the primary lacks, and stays stopped; save them, then drop \
+             them with `hafen rejoin {resource} --on {node}`"
+        )),
+        ProblemKind::ReplicaBehind { resource, node, reason } => {
+            Description::new(format!("{resource} on {node} could not be promoted")).detail(*reason)
+        }
+        ProblemKind::NoReplica { resource, primary } => {
+            Description::new(format!("no replica of {resource} runs that could take over from {primary}"))
+        }
+        ProblemKind::NoCurrentReplica { resource, newest_data_on, candidate } => {
+            let newest_data = match newest_data_on {
+                Some(node) => format!("the newest data is on {node}"),
+                None => "it is not known which node has the newest data".to_owned(),
+            };
+            let command = format!("hafen promote {resource} --on {candidate} --accept-loss --dry-run");
+            Description::new(format!("{resource} is not promoted"))
+                .detail(format!("{newest_data}; `{command}` shows what would be lost"))
+        }
+
+        ProblemKind::FencingFailed { node } => Description::new(format!("the last fencing of {node} did not succeed")),
+        ProblemKind::DeviceUnusable { device, nodes, reason } => {
+            Description::new(format!("fencing device {device} cannot be used by {}", nodes.join(", "))).detail(reason)
+        }
+        ProblemKind::FencingDisabled => {
+            Description::new("fencing is disabled").detail("a lost node blocks what it ran")
+        }
+        ProblemKind::FencingUntested { levels } => {
+            let levels: Vec<String> = levels.iter().map(|(node, level)| format!("{node} level {level}")).collect();
+            Description::new("fencing never tested").detail(format!("{} (hafen fence test NODE)", levels.join(", ")))
+        }
+
+        ProblemKind::TargetUnconfirmed { reason } => Description::new("the target is not confirmed")
+            .detail(format!("{reason}; push a fix, or see what `hafen rollback --force --dry-run` would do")),
+        ProblemKind::NoGoodTarget { reason } => {
+            Description::new("the target is not confirmed, and there was no good one to return to").detail(reason)
+        }
+        ProblemKind::RolledBack { revision, reason } => {
+            Description::new(format!("the cluster returned from {}, which is still `main`", revision.short()))
+                .detail(reason)
+        }
+        ProblemKind::ForgeUnreachable { provider, since_ms, reason } => {
+            Description::new(format!("commits are not reported to {provider} since {}", format_timestamp(*since_ms)))
+                .detail(reason)
+        }
+
+        ProblemKind::DiskFaulty { disk, faults } => {
+            Description::new(format!("the disk {disk}")).detail(faults.join("; ")).next_step("`hafen vm disk list`")
+        }
+        ProblemKind::Alarm { message, needs_ack } => {
+            let description = Description::new("alarm").detail(message);
+            if *needs_ack { description.next_step("`hafen ack --all`, once you have seen it") } else { description }
+        }
+        ProblemKind::Condition { message } => Description::new(message),
+    }
+}
+
+fn describe_node_loss(node: &str, loss: &NodeLoss) -> Description {
+    let events_step = "`hafen events`";
+    let confirm_step = format!("`hafen fence confirm {node} --reason 'unplugged it'`, if it is off");
+    match loss {
+        NodeLoss::Fenced => Description::new(format!("{node} was fenced and is not back")).next_step(events_step),
+        NodeLoss::Suspect { reason } => {
+            Description::new(format!("{node} is suspect")).detail(without_full_stop(reason)).next_step(events_step)
+        }
+        NodeLoss::LeftBehind { join_grace } => {
+            let mut summary = format!("{node} was not heard since the recovery");
+            if let Some(join_grace) = join_grace {
+                summary += &format!(", and counts as lost after {}", duration::format(*join_grace));
+            }
+            Description::new(summary).next_step("`hafen status -w`")
+        }
+        NodeLoss::NotHeard => Description::new(format!("{node} is not heard")).next_step(events_step),
+        NodeLoss::NotProvenOff { reason } => {
+            Description::new(format!("{node} is not heard and {}", without_full_stop(reason))).next_step(confirm_step)
+        }
+        NodeLoss::FencingFailed { error } => {
+            let error = error.as_deref().unwrap_or("unknown");
+            Description::new(format!("{node} is not heard and could not be powered off ({error})"))
+                .next_step(confirm_step)
+        }
+    }
+}
+
+fn describe_missing_agent(resource: &ResourceId, node: &NodeId, probe_text: &str) -> Description {
+    let advice = Advice::parse(probe_text);
+    let detail =
+        if advice.problem.is_empty() { "it lacks what the agent needs" } else { without_full_stop(advice.problem) };
+    let next_step = match advice.command {
+        Some(command) => format!("`{command}` on {node}"),
+        None => cleanup_step(resource),
+    };
+    Description::new(format!("{node} could not take over {resource}"))
+        .detail(compat::with_node_name(detail, node))
+        .next_step(next_step)
+}
+
+fn why_step(instance: &str) -> String {
+    format!("`hafen why {}`", resource_of(instance))
+}
+
+/// The output of an agent may end with a full stop, but the line continues after it.
+fn without_full_stop(text: &str) -> &str {
+    text.trim_end_matches('.')
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use expect_test::expect;
+    use hafen_model::{ActionKind, Revision};
+
+    #[test]
+    fn problems_have_a_line_with_their_next_step() {
+        let lost = |loss| ProblemKind::NodeLost { node: "n2".into(), loss };
+        let failed = |failure| ProblemKind::InstanceFailed {
+            instance: "db:1".into(),
+            key: hafen_state::ClaimKey { instance: "db:1".parse().unwrap(), node: "n2".into() },
+            failure,
+            suggestion: None,
+        };
+        let kinds = [
+            lost(NodeLoss::LeftBehind { join_grace: None }),
+            lost(NodeLoss::FencingFailed { error: None }),
+            failed(InstanceFailure::Action {
+                action: ActionKind::Stop,
+                nodes: vec!["n1".into(), "n2".into()],
+                outcome: "failed: busy.".into(),
+            }),
+            failed(InstanceFailure::Other { message: "it has not moved".into() }),
+            ProblemKind::InstanceBlocked { instance: "db:1".into(), reason: "no node".into(), suggestion: None },
+            ProblemKind::NoCurrentReplica { resource: "db".into(), newest_data_on: None, candidate: "n1".into() },
+            ProblemKind::FencingUntested { levels: vec![("n1".into(), 1), ("n2".into(), 2)] },
+            ProblemKind::RolledBack { revision: Revision::new("a".repeat(40)), reason: "db is down".into() },
+            ProblemKind::DiskFaulty { disk: "root".into(), faults: vec!["on n1: full".into(), "on n2: gone".into()] },
+            ProblemKind::Alarm { message: "db ran twice: on n1 and n2".into(), needs_ack: true },
+        ];
+        let lines: String = kinds.into_iter().map(|kind| line(&kind.into()) + "\n").collect();
+        expect![[r#"
+            n2 was not heard since the recovery. Next: `hafen status -w`
+            n2 is not heard and could not be powered off (unknown). Next: `hafen fence confirm n2 --reason 'unplugged it'`, if it is off
+            stop of db:1 on n1 and n2 failed: busy. Next: `hafen output db:1`
+            db:1 failed on n2: it has not moved. Next: `hafen output db:1`
+            db:1 is blocked: no node. Next: `hafen why db`
+            db is not promoted: it is not known which node has the newest data; `hafen promote db --on n1 --accept-loss --dry-run` shows what would be lost
+            fencing never tested: n1 level 1, n2 level 2 (hafen fence test NODE)
+            the cluster returned from aaaaaaaaaa, which is still `main`: db is down
+            the disk root: on n1: full; on n2: gone. Next: `hafen vm disk list`
+            alarm: db ran twice: on n1 and n2. Next: `hafen ack --all`, once you have seen it
+        "#]]
+        .assert_eq(&lines);
+    }
+
+    #[test]
+    fn a_title_has_no_details() {
+        let alarm = ProblemKind::Alarm { message: "db ran twice: on n1 and n2".into(), needs_ack: true };
+        expect!["db ran twice"].assert_eq(&title(&alarm));
+        expect!["fencing is disabled"].assert_eq(&title(&ProblemKind::FencingDisabled));
+    }
+}

@@ -1,0 +1,87 @@
+//! The fencing attempts, devices and levels of a status.
+
+use super::StatusInput;
+use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
+use hafen_model::{AttemptId, DeviceId, NodeId};
+use hafen_state::{FenceAttempt, FenceOutcome, LevelTrustKey, NodeState, State};
+use std::collections::BTreeSet;
+
+/// How many fencing attempts are shown. Older ones are in the events.
+const MAX_ATTEMPTS_SHOWN: usize = 10;
+
+/// The latest fencing attempts, the newest first.
+pub(super) fn attempt_views(state: &State) -> Vec<FencingView> {
+    state.attempts.iter().rev().take(MAX_ATTEMPTS_SHOWN).map(|(id, attempt)| attempt_view(*id, attempt)).collect()
+}
+
+fn attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
+    let (outcome, error) = match &attempt.outcome {
+        None => (AttemptOutcome::Open, None),
+        Some(FenceOutcome::Off) => (AttemptOutcome::Off, None),
+        Some(FenceOutcome::Failed(message)) => (AttemptOutcome::Failed, Some(message.clone())),
+        Some(FenceOutcome::Unknown(message)) => (AttemptOutcome::Unknown, Some(message.clone())),
+    };
+    FencingView {
+        attempt: id.0,
+        node: attempt.node.to_string(),
+        action: attempt.action,
+        level: attempt.level + 1,
+        devices: attempt.devices.iter().map(ToString::to_string).collect(),
+        executor: attempt.executor_node.to_string(),
+        reason: attempt.reason.clone(),
+        started_ms: attempt.started_ms,
+        // The end is recorded in agreed time, which may lag, so it could seem to be before the start.
+        ended_ms: attempt.outcome.as_ref().map(|_| attempt.ended_ms.max(attempt.started_ms)),
+        outcome,
+        error,
+    }
+}
+
+/// The devices that the fencing of any node uses.
+pub(super) fn device_views(input: &StatusInput<'_>) -> Vec<DeviceView> {
+    let Some(spec) = input.spec() else { return Vec::new() };
+    let used_devices: BTreeSet<&DeviceId> =
+        spec.nodes.values().flat_map(|node| node.fencing.iter().flatten()).collect();
+    let mut views = Vec::new();
+    for name in used_devices {
+        let Some(device) = spec.devices.get(name) else { continue };
+        views.push(DeviceView {
+            name: name.to_string(),
+            agent: device.agent.clone(),
+            checked_ms: input.device_checks.get(name).map(|check| check.at_ms),
+            failing: device_faults(input.state, name),
+        });
+    }
+    views
+}
+
+/// The nodes that could not use a device at their last check.
+fn device_faults(state: &State, device: &DeviceId) -> Vec<DeviceFault> {
+    let mut faults = Vec::new();
+    for (node, member) in &state.nodes {
+        if let Some(fault) = member.bad_devices.get(device) {
+            faults.push(DeviceFault { node: node.to_string(), since_ms: fault.since_ms, why: fault.reason.clone() });
+        }
+    }
+    faults
+}
+
+/// The fencing levels of a node, and why each is trusted to work.
+pub(super) fn level_views(state: &State, name: &NodeId, member: &NodeState) -> Vec<LevelView> {
+    let Some(document) = &member.document else { return Vec::new() };
+    let mut views = Vec::new();
+    for (level, devices) in (0..).zip(&document.node.fencing) {
+        views.push(LevelView {
+            level: level + 1,
+            devices: devices.iter().map(ToString::to_string).collect(),
+            trust: trust_view(state, name, member, level),
+        });
+    }
+    views
+}
+
+fn trust_view(state: &State, name: &NodeId, member: &NodeState, level: u32) -> Option<TrustView> {
+    let digest = State::level_digest(member, level)?;
+    let trust = state.trust.get(&LevelTrustKey { node: name.clone(), level, digest })?;
+    Some(TrustView { by: trust.by.clone(), reason: trust.reason.clone(), at_ms: trust.at_ms })
+}

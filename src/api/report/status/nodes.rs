@@ -1,0 +1,144 @@
+//! The nodes of a status.
+
+use super::{StatusInput, fencing, override_label};
+use crate::types::{MembershipView, NodeView};
+use hafen_model::NodeId;
+use hafen_state::{Membership, NodeState, OverrideKind, OverrideScope};
+use std::collections::BTreeSet;
+
+/// The nodes that have joined or that the manifests list, by name.
+pub(super) fn node_views(input: &StatusInput<'_>) -> Vec<NodeView> {
+    let mut names: BTreeSet<&NodeId> = input.state.nodes.keys().collect();
+    if let Some(spec) = input.spec() {
+        names.extend(spec.nodes.keys());
+    }
+    names.into_iter().map(|name| node_view(input, name)).collect()
+}
+
+fn node_view(input: &StatusInput<'_>, name: &NodeId) -> NodeView {
+    let member = input.state.nodes.get(name);
+    let mut view = NodeView {
+        name: name.to_string(),
+        fencing: member.map(|member| fencing::level_views(input.state, name, member)).unwrap_or_default(),
+        role: input.spec().and_then(|spec| spec.nodes.get(name)).map(|node| node.role),
+        membership: member.map_or(MembershipView::Absent, |member| membership_view(member.membership)),
+        since_ms: member.map(|member| member.since_ms),
+        leader: input.leadership.leader.as_ref() == Some(name),
+        boot: member.map(|member| member.incarnation.boot.to_string()),
+        version: member.map(|member| member.version.clone()),
+        recipient: member.and_then(|member| member.recipient.clone()),
+        links: input.links.iter().filter(|link| link.node == name.as_str()).cloned().collect(),
+        last_known_ms: None,
+        left_behind: is_left_behind(input, name),
+        notes: node_notes(input, name),
+    };
+    view.last_known_ms = last_known_ms(input, &view);
+    view
+}
+
+fn membership_view(membership: Membership) -> MembershipView {
+    match membership {
+        Membership::Joining => MembershipView::Joining,
+        Membership::Online => MembershipView::Online,
+        Membership::Suspect => MembershipView::Suspect,
+        Membership::Fenced => MembershipView::Fenced,
+        Membership::Left => MembershipView::Left,
+    }
+}
+
+/// Whether a node may be running services.
+fn may_be_active(membership: MembershipView) -> bool {
+    match membership {
+        MembershipView::Joining | MembershipView::Online | MembershipView::Suspect => true,
+        MembershipView::Absent | MembershipView::Fenced | MembershipView::Left => false,
+    }
+}
+
+/// When the answering node last heard a node that it does not hear now. If it never heard the node, this is the time of
+/// the last change of membership.
+fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
+    if input.has_rebooted(&node.name) {
+        return node.since_ms;
+    }
+    if !may_be_active(node.membership) || node.is_heard(input.node.as_str()) {
+        return None;
+    }
+    match node.links.iter().filter_map(|link| link.last_heard_ms).min() {
+        Some(silence_ms) => Some(input.now_ms().saturating_sub(silence_ms)),
+        None => node.since_ms,
+    }
+}
+
+/// Whether `hafen recover` continued without a node that may still be active. The log counts the node as online until
+/// the leader has missed it for long enough.
+fn is_left_behind(input: &StatusInput<'_>, name: &NodeId) -> bool {
+    let state = input.state;
+    let Some(member) = state.nodes.get(name) else { return false };
+    state.generation > 0
+        && may_be_active(membership_view(member.membership))
+        && name != input.node
+        && !state.admitted.contains_key(name)
+}
+
+/// The unusual conditions of a node.
+fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
+    let member = input.state.nodes.get(name);
+    let mut notes = Vec::new();
+    if let Some(member) = member {
+        if let Some(suspicion) = &member.suspicion {
+            notes.push(suspicion.reason.clone());
+        }
+        if member.restarting {
+            notes.push("its daemon restarts".into());
+        }
+    }
+    let scope = OverrideScope::Node(name.clone());
+    for override_ in input.state.overrides.values().filter(|override_| override_.scope == scope) {
+        notes.push(override_note(&override_.kind));
+    }
+    if let Some(note) = listing_note(input, name) {
+        notes.push(note.into());
+    }
+    if is_left_behind(input, name) {
+        notes.push("left behind by `hafen recover`, not heard since".into());
+    }
+    if let Some(member) = member {
+        notes.extend(quarantine_note(input, member));
+    }
+    notes
+}
+
+fn override_note(kind: &OverrideKind) -> String {
+    match kind {
+        OverrideKind::Drain => "drained".into(),
+        OverrideKind::Shutdown => "going down".into(),
+        OverrideKind::Fence => "to be fenced".into(),
+        OverrideKind::TestFence { level } => format!("fencing level {} is being tested", level + 1),
+        OverrideKind::Maintenance => "in maintenance".into(),
+        OverrideKind::Move { .. }
+        | OverrideKind::Ban { .. }
+        | OverrideKind::Disarm
+        | OverrideKind::Stop
+        | OverrideKind::Suspend => override_label(kind),
+    }
+}
+
+/// A note if a node has joined but is not in the manifests, or the other way round.
+fn listing_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
+    let is_listed = input.spec()?.nodes.contains_key(name);
+    match input.state.nodes.get(name) {
+        None => Some("never joined: `hafen token` here, `hafen join` there"),
+        Some(_) if is_listed => None,
+        Some(member) if member.document.is_some() => Some("leaving: no longer in the manifests"),
+        Some(_) => Some("unlisted: add a Node document to use it"),
+    }
+}
+
+/// A note if a node stays off because it was fenced too often.
+fn quarantine_note(input: &StatusInput<'_>, member: &NodeState) -> Option<String> {
+    let fence_count = member.recent_fences(input.state.now_ms);
+    if member.membership != Membership::Fenced || !input.spec()?.cluster.fencing.quarantines_after(fence_count) {
+        return None;
+    }
+    Some(format!("quarantined: fenced {fence_count} times within an hour, it stays off until you switch it on"))
+}

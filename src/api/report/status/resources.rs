@@ -1,0 +1,191 @@
+//! The rows of a status: one for each instance on each of its nodes.
+
+use super::StatusInput;
+use crate::report::problems::text::cleanup_step;
+use crate::types::{HeldUp, InstancePhase, NodeView, ResourceView, Verdict, VerdictView};
+use hafen_model::{AgentRef, InstanceId, ResourceId};
+use hafen_state::node_local::UncommittedPhase;
+use hafen_state::{Claim, ClaimKey, Phase};
+use std::collections::BTreeSet;
+
+/// One row for each claim, for each assignment without a claim, and for each instance without a node. The most urgent
+/// rows come first.
+pub(super) fn resource_views(input: &StatusInput<'_>, nodes: &[NodeView]) -> Vec<ResourceView> {
+    let state = input.state;
+    let mut rows: Vec<ResourceView> = state.claims.keys().map(|key| placed_row(input, key)).collect();
+    for (instance, assignment) in &state.assignment {
+        let key = ClaimKey { instance: instance.clone(), node: assignment.to.node.clone() };
+        if !state.claims.contains_key(&key) {
+            rows.push(placed_row(input, &key));
+        }
+    }
+    for instance in unplaced_instances(input) {
+        rows.push(unplaced_row(input, &instance));
+    }
+    for row in rows.iter_mut().filter(|row| row.phase.is_some()) {
+        row.last_known_ms = last_known_ms(input, nodes, row);
+    }
+    rows.sort_by(|a, b| (urgency(a), &a.instance, &a.node).cmp(&(urgency(b), &b.instance, &b.node)));
+    rows
+}
+
+/// The sort key of a row. Smaller values come first.
+fn urgency(row: &ResourceView) -> u8 {
+    match row.verdict.verdict {
+        Verdict::Blocked => 0,
+        Verdict::Wait => 1,
+        Verdict::Act => 2,
+        Verdict::Keep => 3,
+    }
+}
+
+/// The instances that have neither a claim nor an assignment. A resource without any instance counts as one.
+fn unplaced_instances(input: &StatusInput<'_>) -> Vec<InstanceId> {
+    let state = input.state;
+    let placed: BTreeSet<&InstanceId> =
+        state.claims.keys().map(|key| &key.instance).chain(state.assignment.keys()).collect();
+    let mut unplaced: Vec<InstanceId> =
+        input.verdicts.keys().filter(|instance| !placed.contains(instance)).cloned().collect();
+    if let Some(spec) = input.spec() {
+        let with_instances: BTreeSet<&ResourceId> =
+            placed.into_iter().chain(input.verdicts.keys()).map(|instance| &instance.resource).collect();
+        for name in spec.resources.keys().filter(|name| !with_instances.contains(name)) {
+            unplaced.push(InstanceId::plain(name.clone()));
+        }
+    }
+    unplaced
+}
+
+fn unplaced_row(input: &StatusInput<'_>, instance: &InstanceId) -> ResourceView {
+    let verdict = input.verdicts.get(instance).cloned();
+    ResourceView {
+        instance: instance.to_string(),
+        agent: agent_of(input, instance, None).map(ToString::to_string),
+        node: None,
+        role: None,
+        phase: None,
+        since_ms: None,
+        last_known_ms: None,
+        verdict: verdict.unwrap_or_else(|| VerdictView::new(Verdict::Wait, "not placed")),
+        blocked_by: None,
+        fail_count: 0,
+        last_failure: None,
+    }
+}
+
+/// The row of an instance on a node where it has a claim, or to which it is assigned.
+fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
+    let state = input.state;
+    let claim = state.claims.get(key);
+    let assignment = state.assignment.get(&key.instance).filter(|assignment| assignment.to.node == key.node);
+    let failure = claim.and_then(|claim| claim.failure.as_ref());
+    let failure_record = state.history.get(key).filter(|record| record.fail_count > 0);
+    let last_failure = failure.map(|failure| &failure.text).or(failure_record.map(|record| &record.last_failure));
+    let mut row = ResourceView {
+        instance: key.instance.to_string(),
+        agent: agent_of(input, &key.instance, claim).map(ToString::to_string),
+        node: Some(key.node.to_string()),
+        role: claim.map(|claim| claim.role).or(assignment.map(|assignment| assignment.to.role)),
+        phase: claim.map(|claim| committed_phase(claim).as_str().to_owned()),
+        since_ms: claim.map(|claim| claim.since_ms).or(assignment.map(|assignment| assignment.since_ms)),
+        last_known_ms: None,
+        verdict: committed_verdict(input, key, claim),
+        blocked_by: claim.and_then(blocking_failure),
+        fail_count: failure_record.map_or(0, |record| record.fail_count),
+        last_failure: last_failure.cloned(),
+    };
+    // The answering node knows better than the log what it has done without a quorum.
+    if claim.is_some()
+        && key.node == *input.node
+        && let Some(&uncommitted) = input.local_knowledge.uncommitted.get(key)
+    {
+        row.phase = uncommitted_phase(uncommitted).map(|phase| phase.as_str().to_owned());
+        row.since_ms = None;
+        row.verdict = uncommitted_verdict(input, uncommitted);
+    }
+    row
+}
+
+/// The agent with which the instance was started, or else the one that the target names.
+fn agent_of<'a>(input: &'a StatusInput<'_>, instance: &InstanceId, claim: Option<&Claim>) -> Option<&'a AgentRef> {
+    if let Some(claim) = claim
+        && let Some(definition) = input.state.definitions.get(&claim.definition)
+    {
+        return Some(&definition.resource.agent);
+    }
+    Some(&input.spec()?.resources.get(&instance.resource)?.agent)
+}
+
+/// Describes the failure of a claim, if an operator must resolve it.
+fn blocking_failure(claim: &Claim) -> Option<String> {
+    let failure = claim.failure.as_ref().filter(|failure| failure.blocked)?;
+    Some(format!("{} failed: {}", failure.action, failure.text))
+}
+
+/// When the phase of an active instance was last known. None if it is known now.
+fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView) -> Option<u64> {
+    let node = nodes.iter().find(|node| row.is_active_on(&node.name));
+    let mut times_ms = Vec::from_iter(node.and_then(|node| node.last_known_ms));
+    // Without a leader, even a node that is heard may have stopped its services without an entry in the log.
+    if !input.has_leader() && !row.is_active_on(input.node.as_str()) {
+        times_ms.extend(input.local_knowledge.log_silent_since_ms);
+    }
+    let earliest_ms = times_ms.into_iter().min()?;
+    // The log may have recorded a change of phase after that time.
+    Some(earliest_ms.max(row.since_ms.unwrap_or(0)))
+}
+
+fn committed_phase(claim: &Claim) -> InstancePhase {
+    if claim.phase == Phase::Running && claim.failure.is_some() {
+        InstancePhase::Failed
+    } else {
+        InstancePhase::Claimed(claim.phase)
+    }
+}
+
+/// The planner's verdict, unless a reboot or a blocking failure takes precedence. Without a verdict, the claim decides.
+fn committed_verdict(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
+    if input.has_rebooted(key.node.as_str()) {
+        return VerdictView::new(Verdict::Act, format!("{} has booted anew", key.node));
+    }
+    if let Some(failure) = claim.and_then(blocking_failure) {
+        let next_step = cleanup_step(&key.instance.resource);
+        let verdict = VerdictView::new(Verdict::Blocked, format!("{failure}; {next_step}"));
+        return VerdictView { next: Some(next_step), held_up: HeldUp::Failure(failure), ..verdict };
+    }
+    if let Some(verdict) = input.verdicts.get(&key.instance) {
+        return verdict.clone();
+    }
+    match claim.map(committed_phase) {
+        None => VerdictView::new(Verdict::Act, "to be started"),
+        Some(InstancePhase::Claimed(Phase::Running)) => VerdictView::new(Verdict::Keep, "running"),
+        Some(_) => VerdictView::new(Verdict::Act, "on its way"),
+    }
+}
+
+/// The phase of an instance that its node changed without a quorum. None if it is stopped.
+fn uncommitted_phase(uncommitted: UncommittedPhase) -> Option<InstancePhase> {
+    match uncommitted {
+        UncommittedPhase::Stopped => None,
+        UncommittedPhase::Stopping => Some(InstancePhase::Claimed(Phase::Stopping)),
+        UncommittedPhase::Starting => Some(InstancePhase::Claimed(Phase::Starting)),
+        UncommittedPhase::StopFailed | UncommittedPhase::Failed => Some(InstancePhase::Failed),
+    }
+}
+
+fn uncommitted_verdict(input: &StatusInput<'_>, uncommitted: UncommittedPhase) -> VerdictView {
+    let (verdict, reason) = match uncommitted {
+        UncommittedPhase::Stopped if input.has_leader() => (Verdict::Act, "was stopped here without a quorum"),
+        UncommittedPhase::Stopped => (Verdict::Wait, "stopped here, because there is no quorum"),
+        UncommittedPhase::Stopping => (Verdict::Act, "is stopped without a quorum"),
+        UncommittedPhase::Starting => (Verdict::Act, "is restarted in place, without a quorum"),
+        UncommittedPhase::StopFailed => (Verdict::Blocked, "its stop failed, and there is no quorum"),
+        UncommittedPhase::Failed => (Verdict::Wait, "failed, and there is no quorum"),
+    };
+    let held_up = match uncommitted {
+        UncommittedPhase::Stopped if !input.has_leader() => HeldUp::NoQuorum,
+        UncommittedPhase::StopFailed | UncommittedPhase::Failed => HeldUp::Failure(reason.to_owned()),
+        UncommittedPhase::Stopped | UncommittedPhase::Stopping | UncommittedPhase::Starting => HeldUp::Unrelated,
+    };
+    VerdictView { held_up, ..VerdictView::new(verdict, reason) }
+}

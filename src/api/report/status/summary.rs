@@ -1,0 +1,69 @@
+//! The overall health of a cluster, and the first line of its status.
+
+use super::StatusInput;
+use crate::report::problems::causes::{is_lost, is_silent};
+use crate::report::text::join_names;
+use crate::types::{AttemptOutcome, FencingView, Health, MembershipView, NodeView, Problem, ResourceView, StatusView};
+
+pub(super) fn overall_health(
+    input: &StatusInput<'_>,
+    problems: &[Problem],
+    resources: &[ResourceView],
+    fencing: &[FencingView],
+) -> Health {
+    if !input.has_leader() {
+        return Health::NoQuorum;
+    }
+    if !problems.is_empty() {
+        return Health::Degraded;
+    }
+    if input.state.target.is_none() {
+        return Health::Unconfigured;
+    }
+    let is_busy = resources.iter().any(|row| !row.is_settled());
+    let has_open_attempt = fencing.iter().any(|attempt| attempt.outcome == AttemptOutcome::Open);
+    if is_busy || has_open_attempt { Health::Converging } else { Health::Healthy }
+}
+
+/// The state of the cluster in one line.
+pub(super) fn summary_line(status: &StatusView) -> String {
+    let mut line = match status.health {
+        Health::Healthy => {
+            let online = status.nodes.iter().filter(|node| node.membership == MembershipView::Online).count();
+            let running = status.resources.iter().filter(|row| row.is_running()).count();
+            format!("healthy: {} online, {} running", pluralize(online, "node"), pluralize(running, "resource"))
+        }
+        Health::Converging => {
+            let unsettled = status.resources.iter().filter(|row| !row.is_settled()).count();
+            format!("converging: {} on the way", pluralize(unsettled, "resource"))
+        }
+        Health::Unconfigured => "no manifests yet: push them to this node's repository".to_owned(),
+        Health::Degraded => match status.problems.as_slice() {
+            [] => "degraded".to_owned(),
+            [only] => format!("degraded: {only}"),
+            [first, rest @ ..] => format!("degraded: {first} (and {} more)", rest.len()),
+        },
+        Health::NoQuorum => format!("no quorum: {}", no_quorum_reason(&status.nodes)),
+    };
+    if !status.overrides.is_empty() {
+        line += &format!(" [{}]", pluralize(status.overrides.len(), "override"));
+    }
+    line
+}
+
+/// Names the nodes whose silence may explain the loss of the quorum.
+fn no_quorum_reason(nodes: &[NodeView]) -> String {
+    let silent: Vec<&str> =
+        nodes.iter().filter(|node| is_lost(node) && is_silent(node)).map(|node| node.name.as_str()).collect();
+    let verb = match silent.len() {
+        0 => return "no leader is known, nothing can be decided".to_owned(),
+        1 => "is",
+        _ => "are",
+    };
+    let next_step = "switch on what is off, then `systemctl start hafen` there";
+    format!("{} {verb} not heard, nothing can be decided. Next: {next_step}", join_names(&silent))
+}
+
+fn pluralize(count: usize, noun: &str) -> String {
+    if count == 1 { format!("1 {noun}") } else { format!("{count} {noun}s") }
+}

@@ -1,0 +1,125 @@
+//! Answers `hafen why RESOURCE`: where its instances run, and the scores that placed them there.
+
+use crate::error::{ApiError, ErrorCode};
+use crate::report::verdicts::{verdict_view, verdict_views};
+use crate::types::{Contribution, Otherwise, OtherwiseChange, WhyInstance, WhyView};
+use hafen_model::text::suggest;
+use hafen_model::{NodeId, ResourceId, Spec};
+use hafen_plan::{self as plan, Explanation, Graph, ScoreContribution, SearchCoverage, SuggestedChange};
+use hafen_state::State;
+use std::cmp::Reverse;
+
+/// All reasons for the placement of a resource, group or clone.
+///
+/// With `not_on_node`, only the reasons for that node and for the chosen one, and the changes that would move the
+/// resource to that node. The search for these changes computes plans while `has_time` returns true.
+///
+/// # Errors
+///
+/// There is no such resource or node.
+pub fn why_view(
+    spec: &Spec,
+    state: &State,
+    graph: &Graph,
+    resource: &ResourceId,
+    not_on_node: Option<&NodeId>,
+    has_time: &dyn Fn() -> bool,
+) -> Result<WhyView, ApiError> {
+    let mut view = WhyView {
+        api_version: Default::default(),
+        kind: Default::default(),
+        resource: resource.to_string(),
+        instances: Vec::new(),
+        otherwise: Vec::new(),
+        otherwise_cut_short: false,
+        commits: Vec::new(),
+    };
+    if let Some(node) = not_on_node {
+        if !spec.nodes.contains_key(node) && !state.nodes.contains_key(node) {
+            return Err(ApiError::new(ErrorCode::NoSuchObject, format!("no node `{node}`")));
+        }
+        let (alternatives, coverage) = plan::changes_to_run_on(spec, state, resource, node, has_time);
+        for changes in alternatives {
+            let changes = changes.into_iter().map(change_view).collect();
+            view.otherwise.push(Otherwise { node: node.to_string(), changes });
+        }
+        view.otherwise_cut_short = coverage == SearchCoverage::Truncated;
+    }
+    let Some(explanation) = plan::explain(spec, state, resource) else {
+        // A resource that was removed from the manifests may still run, but has no placement to explain.
+        return if state.has_resource(resource) { Ok(view) } else { Err(unknown_resource_error(spec, resource)) };
+    };
+
+    let verdicts = verdict_views(spec, state, graph);
+    let contributions = node_contributions(&explanation, not_on_node);
+    for instance in &explanation.instances {
+        let id = &instance.instance;
+        let mut promotion = Vec::new();
+        for candidate in explanation.promotion.iter().filter(|candidate| candidate.instance == *id) {
+            promotion.extend(contribution_rows(&candidate.node, &candidate.contributions));
+        }
+        view.instances.push(WhyInstance {
+            instance: id.to_string(),
+            runs_on: state.claims.keys().filter(|key| key.instance == *id).map(|key| key.node.to_string()).collect(),
+            assigned_to: instance.node.as_ref().map(ToString::to_string),
+            role: instance.role,
+            verdict: verdicts.get(id).cloned().unwrap_or_else(|| verdict_view(id, &instance.verdict)),
+            story: Vec::new(),
+            contributions: contributions.clone(),
+            promotion,
+        });
+    }
+    Ok(view)
+}
+
+fn unknown_resource_error(spec: &Spec, resource: &ResourceId) -> ApiError {
+    let error = ApiError::new(ErrorCode::NoSuchObject, format!("no resource `{resource}`"));
+    let known_names = spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys());
+    match suggest::closest_match(resource.as_str(), known_names.map(ResourceId::as_str)) {
+        Some(nearest) => error.hint(format!("did you mean `{nearest}`?")),
+        None => error,
+    }
+}
+
+fn change_view(change: SuggestedChange) -> OtherwiseChange {
+    OtherwiseChange { what: change.description, at: change.origin.as_ref().map(ToString::to_string) }
+}
+
+/// The scores of the nodes, the best node first. With `not_on_node`, only that node and the chosen one are compared.
+fn node_contributions(explanation: &Explanation, not_on_node: Option<&NodeId>) -> Vec<Contribution> {
+    let mut nodes: Vec<_> = explanation.nodes.iter().collect();
+    if let Some(requested) = not_on_node {
+        nodes.retain(|(name, node)| *name == requested || node.chosen);
+    }
+    nodes.sort_by_key(|(name, node)| (Reverse(node.score), *name));
+    let mut rows = Vec::new();
+    for (name, node) in nodes {
+        if node.contributions.is_empty() && not_on_node == Some(name) {
+            let reason = "could run it; nothing speaks for or against it".to_owned();
+            rows.push(Contribution { node: name.to_string(), score: 0, reason, at: None });
+        }
+        rows.extend(contribution_rows(name, &node.contributions));
+    }
+    rows
+}
+
+/// One row for each contribution, followed by indented rows for its causes.
+fn contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -> Vec<Contribution> {
+    let mut rows = Vec::new();
+    for contribution in contributions {
+        rows.push(contribution_row(node, contribution, ""));
+        for cause in &contribution.because {
+            rows.push(contribution_row(node, cause, "  "));
+        }
+    }
+    rows
+}
+
+fn contribution_row(node: &NodeId, contribution: &ScoreContribution, indent: &str) -> Contribution {
+    Contribution {
+        node: node.to_string(),
+        score: contribution.score.value(),
+        reason: format!("{indent}{}", contribution.what),
+        at: contribution.origin.as_ref().map(ToString::to_string),
+    }
+}

@@ -1,0 +1,191 @@
+//! Evaluates whether a status shows that an operation has taken effect.
+
+use super::compat::resource_of;
+use super::{AttemptOutcome, MembershipView, ResourceView, StatusView, Verdict, WaitFor};
+use hafen_model::Role;
+use std::collections::BTreeSet;
+
+/// The progress towards a [`WaitFor`] condition.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Progress {
+    Reached,
+    /// What is still missing, as a text.
+    Missing(String),
+    /// The operation cannot continue without an operator.
+    Stuck(String),
+}
+
+impl WaitFor {
+    /// Evaluates a status that is at least as new as the operation's log entry.
+    pub fn progress(&self, status: &StatusView) -> Progress {
+        let rows = status.resources.iter();
+        match self {
+            Self::Nothing => Progress::Reached,
+            Self::NodeEmpty { node } => {
+                let remaining = rows.filter(|row| row.is_active_on(node)).collect();
+                progress_of(remaining, &[], &format!("still on {node}"))
+            }
+            Self::GoneFrom { instances, node } => {
+                let mut remaining = Vec::new();
+                for instance in instances {
+                    remaining.extend(rows_of(status, instance).find(|row| row.is_active_on(node)));
+                }
+                progress_of(remaining, &[], &format!("still on {node}"))
+            }
+            Self::Stopped { resources } => {
+                let remaining =
+                    rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
+                progress_of(remaining.collect(), &[], "still there")
+            }
+            Self::Started { instances } => start_progress(status, instances),
+            Self::RunsOn { instances, node } => move_progress(status, instances, node, None),
+            Self::PromotedOn { instances, node } => {
+                if instances.iter().all(|instance| is_promoted_on(status, instance, node)) {
+                    return Progress::Reached;
+                }
+                move_progress(status, instances, node, Some(Role::Promoted))
+            }
+            Self::BackAfter { node, boot } => reboot_progress(status, node, boot),
+            Self::Attempt { attempt } => fencing_progress(status, *attempt),
+        }
+    }
+
+    /// Whether the operation missed its goal: all instances run, but at least one of them is on a wrong node.
+    pub fn missed_by(&self, status: &StatusView) -> bool {
+        match self {
+            Self::RunsOn { instances, node } => is_any_misplaced(status, instances, |actual| actual != node),
+            Self::GoneFrom { instances, node } => is_any_misplaced(status, instances, |actual| actual == node),
+            Self::PromotedOn { .. } => self.progress(status) != Progress::Reached,
+            Self::Nothing
+            | Self::NodeEmpty { .. }
+            | Self::Stopped { .. }
+            | Self::Started { .. }
+            | Self::Attempt { .. }
+            | Self::BackAfter { .. } => false,
+        }
+    }
+
+    /// Why an instance that should start has no node. None while any other instance may still start.
+    pub fn without_node(&self, status: &StatusView) -> Option<String> {
+        let Self::Started { instances } = self else { return None };
+        let mut reason = None;
+        for name in instances.iter().filter(|name| !has_started(status, name)) {
+            let row = rows_named(status, name).next()?;
+            // The verdict is `Keep` if an operator stopped something that the instance needs.
+            let stays_down = row.phase.is_none() && matches!(row.verdict.verdict, Verdict::Blocked | Verdict::Keep);
+            if !stays_down {
+                return None;
+            }
+            reason.get_or_insert_with(|| format!("{name} has no node: {}", row.verdict.reason));
+        }
+        reason
+    }
+}
+
+/// The rows of one instance. It has two while it moves.
+fn rows_of<'a>(status: &'a StatusView, instance: &str) -> impl Iterator<Item = &'a ResourceView> {
+    status.resources.iter().filter(move |row| row.instance == instance)
+}
+
+/// The rows of an instance, or of all instances of a cloned resource.
+fn rows_named<'a>(status: &'a StatusView, name: &str) -> impl Iterator<Item = &'a ResourceView> {
+    status.resources.iter().filter(move |row| row.instance == name || row.resource() == name)
+}
+
+fn has_started(status: &StatusView, name: &str) -> bool {
+    rows_named(status, name).any(|row| row.is_running() && row.is_settled())
+}
+
+/// Whether any replica of the resource of `instance` is promoted on a node. A replica that has yet to start there may
+/// get another number than the plan gave it.
+fn is_promoted_on(status: &StatusView, instance: &str, node: &str) -> bool {
+    rows_named(status, resource_of(instance)).any(|row| runs_on(row, node, Some(Role::Promoted)))
+}
+
+/// Whether the instance of a row runs on a node, and has the required role if there is one.
+fn runs_on(row: &ResourceView, node: &str, required_role: Option<Role>) -> bool {
+    row.is_active_on(node) && row.is_running() && (required_role.is_none() || row.role == required_role)
+}
+
+/// Whether all instances run, and one of them only on wrong nodes.
+fn is_any_misplaced(status: &StatusView, instances: &[String], is_wrong_node: impl Fn(&str) -> bool) -> bool {
+    let mut is_misplaced = false;
+    for instance in instances {
+        let running_rows = rows_of(status, instance).filter(|row| row.is_running());
+        let nodes: Vec<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
+        if nodes.is_empty() {
+            return false;
+        }
+        is_misplaced |= nodes.into_iter().all(&is_wrong_node);
+    }
+    is_misplaced
+}
+
+fn start_progress(status: &StatusView, instances: &[String]) -> Progress {
+    let mut remaining = Vec::new();
+    let mut without_row = Vec::new();
+    for name in instances.iter().filter(|name| !has_started(status, name)) {
+        match rows_named(status, name).next() {
+            Some(row) => remaining.push(row),
+            None => without_row.push(name.as_str()),
+        }
+    }
+    progress_of(remaining, &without_row, "not started yet")
+}
+
+fn move_progress(status: &StatusView, instances: &[String], node: &str, required_role: Option<Role>) -> Progress {
+    let remaining =
+        status.resources.iter().filter(|row| instances.contains(&row.instance) && !runs_on(row, node, required_role));
+    let without_row: Vec<&str> =
+        instances.iter().map(String::as_str).filter(|instance| rows_of(status, instance).next().is_none()).collect();
+    progress_of(remaining.collect(), &without_row, &format!("not on {node} yet"))
+}
+
+fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Progress {
+    if let Some(view) = status.nodes.iter().find(|view| view.name == node) {
+        let has_rebooted = view.boot.as_deref().is_some_and(|boot| boot != previous_boot);
+        if view.membership == MembershipView::Online && has_rebooted {
+            return Progress::Reached;
+        }
+        if view.membership == MembershipView::Left {
+            return Progress::Stuck(format!("{node} left"));
+        }
+    }
+    Progress::Missing(format!("{node} is not back yet"))
+}
+
+fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
+    let Some(view) = status.fencing.iter().find(|view| view.attempt == attempt) else {
+        return Progress::Missing(format!("attempt {attempt} has not begun"));
+    };
+    match view.outcome {
+        AttemptOutcome::Off => Progress::Reached,
+        AttemptOutcome::Open => {
+            Progress::Missing(format!("{} switches {} off with {}", view.executor, view.node, view.devices.join(", ")))
+        }
+        AttemptOutcome::Failed | AttemptOutcome::Unknown => {
+            Progress::Stuck(format!("attempt {attempt}: {}", view.error.as_deref().unwrap_or("unknown")))
+        }
+    }
+}
+
+/// Reached if nothing is left, stuck if a remaining row is blocked, and otherwise missing. `without_row` are the
+/// instances that the status does not list yet.
+fn progress_of(remaining: Vec<&ResourceView>, without_row: &[&str], state_text: &str) -> Progress {
+    if remaining.is_empty() {
+        if without_row.is_empty() {
+            return Progress::Reached;
+        }
+        return Progress::Missing(format!("{} {state_text}", without_row.join(", ")));
+    }
+    for row in &remaining {
+        // Check `blocked_by` and not the verdict. The verdict `Blocked` may only mean that no other node can run the
+        // instance, which can still be stopped.
+        if let Some(reason) = &row.blocked_by {
+            return Progress::Stuck(format!("{} is blocked: {reason}", row.instance));
+        }
+    }
+    // A moving instance has two rows: one for its present node and one for its next node. Name it once.
+    let names: BTreeSet<&str> = remaining.iter().map(|row| row.instance.as_str()).collect();
+    Progress::Missing(format!("{} {state_text}", Vec::from_iter(names).join(", ")))
+}
