@@ -1,17 +1,18 @@
 //! The names that a shell may complete: nodes, resources, groups, clones, fencing devices.
 //!
-//! Input → output: the status of the daemon on this machine, or else the manifests in this folder → names. The value
-//! name of an argument (`NODE`) says which names it takes, so new commands have nothing to do. Without a source in time
-//! there are no names, and no error.
+//! Input → output: the status of the daemon on this machine, or else the manifests in the current directory → names.
+//! The value name of an argument (`NODE`) says which names it takes, so a new command needs no code here. If neither
+//! source answers in time, there are no names and no error.
 
 use crate::DEFAULT_DATA_DIR;
+use crate::cluster::init::parse_name;
 use crate::input::manifest_dir;
 use clap::{Arg, Command};
 use clap_complete::engine::{ArgValueCandidates, CompletionCandidate};
 use hafen_api::Client;
 use hafen_api::types::StatusView;
 use hafen_manifest::{self as manifest, SourceFile};
-use hafen_model::Kind;
+use hafen_model::{Kind, ManifestListing};
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CompletionNames {
     nodes: BTreeSet<String>,
-    /// Also groups and clones.
+    /// Includes groups and clones.
     resources: BTreeSet<String>,
     devices: BTreeSet<String>,
 }
@@ -36,21 +37,44 @@ pub fn attach_candidates(command: Command, source: fn() -> CompletionNames) -> C
 }
 
 fn with_candidates(arg: Arg, source: fn() -> CompletionNames) -> Arg {
-    let select_names: fn(CompletionNames) -> BTreeSet<String> = match arg.get_value_names() {
-        Some([value_name]) if value_name == "NODE" => |names| names.nodes,
-        Some([value_name]) if value_name == "RESOURCE" => |names| names.resources,
-        Some([value_name]) if value_name == "NODE|RESOURCE" => {
-            |names| names.nodes.into_iter().chain(names.resources).collect()
+    let Some(kind) = NameKind::of(&arg) else { return arg };
+    arg.add(ArgValueCandidates::new(move || source().into_candidates(kind)))
+}
+
+/// The names that an argument takes.
+#[derive(Debug, Clone, Copy)]
+enum NameKind {
+    Node,
+    Resource,
+    NodeOrResource,
+    Device,
+}
+
+impl NameKind {
+    /// None if the argument does not take a name.
+    fn of(arg: &Arg) -> Option<Self> {
+        let [value_name] = arg.get_value_names()? else { return None };
+        match value_name.as_str() {
+            "NODE" => Some(Self::Node),
+            "RESOURCE" => Some(Self::Resource),
+            "NODE|RESOURCE" => Some(Self::NodeOrResource),
+            "DEVICE" => Some(Self::Device),
+            _ => None,
         }
-        Some([value_name]) if value_name == "DEVICE" => |names| names.devices,
-        Some(_) | None => return arg,
-    };
-    // The shell puts a candidate into the line as it is. Files may contain any text as a name.
-    let is_valid_name = |name: &String| crate::cluster::init::parse_name(name).is_ok();
-    let candidates = move || -> Vec<CompletionCandidate> {
-        select_names(source()).into_iter().filter(is_valid_name).map(CompletionCandidate::new).collect()
-    };
-    arg.add(ArgValueCandidates::new(candidates))
+    }
+}
+
+impl CompletionNames {
+    fn into_candidates(self, kind: NameKind) -> Vec<CompletionCandidate> {
+        let names = match kind {
+            NameKind::Node => self.nodes,
+            NameKind::Resource => self.resources,
+            NameKind::NodeOrResource => self.nodes.into_iter().chain(self.resources).collect(),
+            NameKind::Device => self.devices,
+        };
+        // The shell inserts a candidate without quoting it, and an invalid manifest may have any text as a name.
+        names.into_iter().filter(|name| parse_name(name).is_ok()).map(CompletionCandidate::new).collect()
+    }
 }
 
 /// The names that this machine knows.
@@ -60,11 +84,15 @@ pub fn lookup_names() -> CompletionNames {
     names_from_daemon(&dir).or_else(names_from_current_dir).unwrap_or_default()
 }
 
-/// The data directory that the line being typed means.
+/// The data directory that the command line being completed would use.
 fn data_dir(argv: &[OsString], from_env: Option<OsString>) -> PathBuf {
-    let separate_value = argv.iter().skip_while(|word| *word != "--data-dir").nth(1);
-    let inline_value = || argv.iter().find_map(|word| word.to_str()?.strip_prefix("--data-dir=").map(OsString::from));
-    separate_value.cloned().or_else(inline_value).or(from_env).unwrap_or_else(|| DEFAULT_DATA_DIR.into()).into()
+    if let Some(value) = argv.iter().skip_while(|word| *word != "--data-dir").nth(1) {
+        return value.into();
+    }
+    if let Some(value) = argv.iter().find_map(|word| word.to_str()?.strip_prefix("--data-dir=")) {
+        return value.into();
+    }
+    from_env.map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from)
 }
 
 fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
@@ -75,9 +103,7 @@ fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
 }
 
 fn names_from_status(status: StatusView) -> CompletionNames {
-    // `web:1` is a copy of `web`.
-    let resource_name = |instance: String| instance.split(':').next().unwrap_or_default().to_owned();
-    let resources = status.resources.into_iter().map(|row| resource_name(row.instance));
+    let resources = status.resources.iter().map(|row| row.resource().to_owned());
     CompletionNames {
         nodes: status.nodes.into_iter().map(|node| node.name).collect(),
         resources: resources.chain(status.groups.into_iter().map(|group| group.name)).collect(),
@@ -85,7 +111,7 @@ fn names_from_status(status: StatusView) -> CompletionNames {
     }
 }
 
-/// The names in the manifests of this folder. None outside of git repositories, where a folder may be large.
+/// The names in the manifests of the current directory. None outside a git repository, where it may be very large.
 fn names_from_current_dir() -> Option<CompletionNames> {
     manifest_dir::repository_root(Path::new("."))?;
     let (sender, receiver) = std::sync::mpsc::channel();
@@ -94,22 +120,23 @@ fn names_from_current_dir() -> Option<CompletionNames> {
     receiver.recv_timeout(LOOKUP_TIMEOUT).ok()?
 }
 
-/// Warns of nothing: the text would end up in the line that is being typed.
+/// Prints no warnings, because they would end up in the line that is being typed.
 fn names_from_dir(dir: &Path) -> Option<CompletionNames> {
     manifest_dir::scan_tree(dir).ok().map(|tree| names_from_files(&tree.files))
 }
 
 fn names_from_files(files: &[SourceFile]) -> CompletionNames {
     let listing = manifest::listing(files);
-    let names_of_kinds = |kinds: &[Kind]| {
-        let objects = kinds.iter().filter_map(|kind| listing.objects.get(kind));
-        objects.flat_map(|objects| objects.keys().cloned()).collect()
-    };
     CompletionNames {
-        nodes: names_of_kinds(&[Kind::Node]),
-        resources: names_of_kinds(&[Kind::Resource, Kind::Group, Kind::Clone]),
-        devices: names_of_kinds(&[Kind::FencingDevice]),
+        nodes: names_of_kinds(&listing, &[Kind::Node]),
+        resources: names_of_kinds(&listing, &[Kind::Resource, Kind::Group, Kind::Clone]),
+        devices: names_of_kinds(&listing, &[Kind::FencingDevice]),
     }
+}
+
+fn names_of_kinds(listing: &ManifestListing, kinds: &[Kind]) -> BTreeSet<String> {
+    let objects = kinds.iter().filter_map(|kind| listing.objects.get(kind));
+    objects.flat_map(|objects| objects.keys().cloned()).collect()
 }
 
 #[cfg(test)]

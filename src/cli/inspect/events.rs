@@ -3,6 +3,8 @@
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
+use hafen_api::Client;
+use hafen_api::client::ClientError;
 use hafen_api::types::{EventView, EventsView};
 use hafen_state::EventKind;
 
@@ -34,35 +36,44 @@ pub async fn run(args: &EventsArgs, context: &CliContext) -> Result<Exit, CliErr
     let mut query = vec![("limit", args.count.to_string())];
     query.extend(args.after.map(|after| ("after", after.to_string())));
     let view: EventsView = client.get("/v1/events", &query).await?;
-    match args.format.output {
-        OutputFormat::Json if !args.follow => term::print_json(&view)?,
-        OutputFormat::Json | OutputFormat::Text => {
-            view.events.iter().try_for_each(|event| print_event(event, args.format.output))?;
-        }
+    let format = args.format.output;
+    if format == OutputFormat::Json && !args.follow {
+        term::print_json(&view)?;
+        return Ok(Exit::Ok);
+    }
+    for event in &view.events {
+        print_event(event, format)?;
     }
     if !args.follow {
         return Ok(Exit::Ok);
     }
     let last_index = view.events.last().map(|event| event.index).or(args.after);
-    let query: Vec<_> = last_index.map(|after| ("after", after.to_string())).into_iter().collect();
-    let mut stream = client.stream("/v1/events/follow", &query).await?;
+    follow(&client, last_index, format).await?;
+    Err(CliError::new(CliErrorKind::Unreachable, "the daemon ended").hint("`hafen status` shows whether it is back"))
+}
+
+/// Prints the events after an index as they happen, until the daemon closes the stream.
+async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Result<(), CliError> {
+    let query = after.map(|index| ("after", index.to_string()));
+    let mut stream = client.stream("/v1/events/follow", query.as_slice()).await?;
     let mut buffer: Vec<u8> = Vec::new();
-    while let Some(chunk) = stream.chunk().await.map_err(hafen_api::client::ClientError::Broken)? {
+    while let Some(chunk) = stream.chunk().await.map_err(ClientError::Broken)? {
         buffer.extend_from_slice(&chunk);
         while let Some(end) = buffer.iter().position(|byte| *byte == b'\n') {
             let line: Vec<u8> = buffer.drain(..=end).collect();
             let event: EventView = serde_json::from_slice(&line).map_err(|error| {
                 CliError::new(CliErrorKind::Unreachable, format!("an event cannot be read: {error}"))
             })?;
-            print_event(&event, args.format.output)?;
+            print_event(&event, format)?;
         }
         if buffer.len() > MAX_LINE_BYTES {
             return Err(CliError::new(CliErrorKind::Unreachable, "an event is too long to be one"));
         }
     }
-    Err(CliError::new(CliErrorKind::Unreachable, "the daemon ended").hint("`hafen status` shows whether it is back"))
+    Ok(())
 }
 
+/// Prints an event as one line, also in JSON.
 fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> {
     match format {
         OutputFormat::Text => term::print(&format_event(event)),

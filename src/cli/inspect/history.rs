@@ -40,7 +40,6 @@ fn format_text(history: &HistoryView) -> String {
 }
 
 fn commit_row(commit: &HistoryCommit) -> Vec<String> {
-    let day = jiff::Timestamp::from_second(commit.time).map(|time| time.strftime("%Y-%m-%d").to_string());
     let standing = match commit.standing {
         Standing::Target => term::style_success("target"),
         Standing::LastGood => "last good".to_owned(),
@@ -53,12 +52,20 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     });
     vec![
         status::short_revision(&commit.revision).to_owned(),
-        day.unwrap_or_default(),
+        format_day(commit.time),
         standing,
         commit.author.clone(),
         signature_text.unwrap_or_default(),
         commit.subject.clone(),
     ]
+}
+
+/// The date of a commit in UTC, from seconds since 1970. Empty if the time is out of range.
+pub fn format_day(seconds: i64) -> String {
+    match jiff::Timestamp::from_second(seconds) {
+        Ok(time) => time.strftime("%Y-%m-%d").to_string(),
+        Err(_) => String::new(),
+    }
 }
 
 #[cfg(test)]

@@ -31,26 +31,30 @@ pub async fn run(args: &OutputArgs, context: &CliContext) -> Result<Exit, CliErr
     let view: OutputView = context.client()?.get(&path, node.as_slice()).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text => {
-            let time = term::format_time(view.at_ms);
-            term::print_stderr(&format!(
-                "{} of {} on {} at {time}: {}",
-                view.action, view.instance, view.node, view.status
-            ));
-            let newline = if view.output.is_empty() || view.output.ends_with('\n') { "" } else { "\n" };
-            term::print(&format!("{}{newline}", view.output))?;
-            if let Some(hint) = other_members_hint(&args.resource, &view.others) {
-                term::print_stderr(&term::dim(&hint));
-            }
-        }
+        OutputFormat::Text => print_text(&args.resource, &view)?,
     }
     Ok(Exit::Ok)
 }
 
-/// The commands for the other members of a group, or copies of a clone.
+/// Prints the agent's output on stdout, and everything else on stderr.
+fn print_text(requested_name: &str, view: &OutputView) -> Result<(), CliError> {
+    let time = term::format_time(view.at_ms);
+    term::print_stderr(&format!("{} of {} on {} at {time}: {}", view.action, view.instance, view.node, view.status));
+    let newline = if view.output.is_empty() || view.output.ends_with('\n') { "" } else { "\n" };
+    term::print(&format!("{}{newline}", view.output))?;
+    if let Some(hint) = other_members_hint(requested_name, &view.others) {
+        term::print_stderr(&term::dim(&hint));
+    }
+    Ok(())
+}
+
+/// The commands for the other members of a group, or the other instances of a clone.
 fn other_members_hint(name: &str, others: &[String]) -> Option<String> {
+    if others.is_empty() {
+        return None;
+    }
     let commands: Vec<String> = others.iter().map(|other| format!("`hafen output {other}`")).collect();
-    (!others.is_empty()).then(|| format!("also in {name}: {}", commands.join(", ")))
+    Some(format!("also in {name}: {}", commands.join(", ")))
 }
 
 #[cfg(test)]

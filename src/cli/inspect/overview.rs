@@ -4,7 +4,7 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{LossesView, OverviewView};
+use hafen_api::types::{LossesView, MapRow, OverviewView, StepView, TimedAction};
 
 /// Say what is wrong, what helps, and what runs where
 #[derive(Debug, clap::Args)]
@@ -24,46 +24,60 @@ pub struct OverviewArgs {
 }
 
 pub async fn run(args: &OverviewArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let (client, as_json) = (context.client()?, args.format.output == OutputFormat::Json);
+    let client = context.client()?;
     if args.losses {
         let view: LossesView = client.get("/v1/losses", &[]).await?;
-        if as_json { term::print_json(&view)? } else { term::print(&format_losses(view))? }
-    } else {
-        let view: OverviewView =
-            client.get("/v1/overview", args.at.map(|index| ("at", index.to_string())).as_slice()).await?;
-        if as_json { term::print_json(&view)? } else { term::print(&format_text(view))? }
+        match args.format.output {
+            OutputFormat::Json => term::print_json(&view)?,
+            OutputFormat::Text => term::print(&format_losses(view))?,
+        }
+        return Ok(Exit::Ok);
+    }
+    let query = args.at.map(|index| ("at", index.to_string()));
+    let view: OverviewView = client.get("/v1/overview", query.as_slice()).await?;
+    match args.format.output {
+        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Text => term::print(&format_text(view))?,
     }
     Ok(Exit::Ok)
 }
 
 fn format_losses(view: LossesView) -> String {
-    let untried_rows = view.untried.into_iter().map(|part| vec![part, "not tried yet: ask again".to_owned()]);
-    term::format_table(
-        &view.losses.into_iter().map(|loss| vec![loss.part, loss.answer]).chain(untried_rows).collect::<Vec<_>>(),
-    )
+    let mut rows: Vec<Vec<String>> = view.losses.into_iter().map(|loss| vec![loss.part, loss.answer]).collect();
+    for part in view.untried {
+        rows.push(vec![part, "not tried yet: ask again".to_owned()]);
+    }
+    term::format_table(&rows)
 }
 
+/// The headline, the problems, the steps, the pending actions and the map, each as a table unless it is empty.
 fn format_text(view: OverviewView) -> String {
-    let rows = view.map.rows.into_iter().map(|row| {
-        let marks: Vec<String> =
-            row.marks.iter().map(|(node, mark)| format!("{} on {node}", mark.word())).chain(row.note).collect();
-        vec![row.name, row.what, marks.join(", ")]
-    });
+    let position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
     let sections: [Vec<Vec<String>>; 5] = [
-        vec![vec![
-            term::bold(&view.verdict),
-            term::dim(&format!("entry {}, {}", view.index, term::format_time(view.at_ms))),
-        ]],
+        vec![vec![term::bold(&view.verdict), term::dim(&position)]],
         view.problems.into_iter().map(|problem| vec![problem.what]).collect(),
-        view.steps
-            .into_iter()
-            .map(|step| vec![step.command, step.at.map_or(step.result, |location| format!("after mending {location}"))])
-            .collect(),
-        view.under_way
-            .into_iter()
-            .map(|action| vec![action.object, action.does, format!("done in {}", format_estimate(action.ends))])
-            .collect(),
-        rows.collect(),
+        view.steps.into_iter().map(step_row).collect(),
+        view.under_way.into_iter().map(action_row).collect(),
+        view.map.rows.into_iter().map(map_row).collect(),
     ];
-    sections.iter().filter(|rows| !rows.is_empty()).map(|rows| term::format_table(rows)).collect::<Vec<_>>().join("\n")
+    let tables: Vec<String> =
+        sections.iter().filter(|rows| !rows.is_empty()).map(|rows| term::format_table(rows)).collect();
+    tables.join("\n")
+}
+
+fn step_row(step: StepView) -> Vec<String> {
+    match step.at {
+        Some(location) => vec![step.command, format!("after mending {location}")],
+        None => vec![step.command, step.result],
+    }
+}
+
+fn action_row(action: TimedAction) -> Vec<String> {
+    vec![action.object, action.does, format!("done in {}", format_estimate(action.ends))]
+}
+
+fn map_row(row: MapRow) -> Vec<String> {
+    let mut states: Vec<String> = row.marks.iter().map(|(node, mark)| format!("{} on {node}", mark.word())).collect();
+    states.extend(row.note);
+    vec![row.name, row.what, states.join(", ")]
 }

@@ -1,8 +1,9 @@
 //! `hafen wait`: waits until the cluster is in the desired state.
 
+use super::status::short_revision;
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
-use crate::operate::request::{POLL_INTERVAL, timeout_error};
+use crate::operate::effect::{GraceTimer, POLL_INTERVAL, ProgressPrinter, timeout_error};
 use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
@@ -21,7 +22,7 @@ const BLOCKED_GRACE: Duration = Duration::from_secs(5);
 pub struct WaitArgs {
     /// What to wait for
     #[arg(long = "for", value_enum, value_delimiter = ',', default_value = "synced,healthy", value_name = "WHAT")]
-    wanted: Vec<WaitCondition>,
+    conditions: Vec<WaitCondition>,
     /// Also wait until this commit is the target
     #[arg(long, value_name = "REV")]
     revision: Option<String>,
@@ -41,41 +42,36 @@ pub enum WaitCondition {
 }
 
 pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError> {
-    if let Some(revision) = args.revision.as_ref().filter(|revision| !is_commit_id(revision)) {
+    let revision = args.revision.as_deref();
+    if let Some(revision) = revision
+        && !is_commit_id(revision)
+    {
         let error = CliError::usage(format!("`{revision}` is not the id of a commit"));
         return Err(error.hint(format!("git rev-parse {revision}")));
     }
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
-    let (mut last_message, mut blocked_since) = (String::new(), None);
-    let mut idle_since: Option<Instant> = None;
+    let mut printer = ProgressPrinter::default();
+    let mut blocked_timer = GraceTimer::new(BLOCKED_GRACE);
+    let mut idle_timer = GraceTimer::new(IDLE_GRACE);
     loop {
-        // The daemon may still be starting, so keep waiting after an error.
         let response = client.get::<StatusView>("/v1/status", &[]).await.map_err(CliError::from);
         let pending = match &response {
-            Ok(status) => unmet_condition(status, &args.wanted, args.revision.as_deref()),
-            Err(error) => Some(error.message.clone()),
+            Ok(status) => {
+                if let Some(reason) = rollback_reason(status, revision) {
+                    return Err(CliError::new(CliErrorKind::Failed, reason).hint("fix or revert it with a new commit"));
+                }
+                let Some(pending) = unmet_condition(status, &args.conditions, revision) else { return Ok(Exit::Ok) };
+                pending
+            }
+            // The daemon may still be starting, so keep waiting after an error.
+            Err(error) => error.message.clone(),
         };
-        if let Some(reason) =
-            response.as_ref().ok().and_then(|status| rollback_reason(status, args.revision.as_deref()))
-        {
-            return Err(CliError::new(CliErrorKind::Failed, reason).hint("fix or revert it with a new commit"));
-        }
-        let Some(pending) = pending else {
-            return Ok(Exit::Ok);
-        };
-        if pending != last_message {
-            term::print_stderr(&term::dim(&pending));
-            last_message.clone_from(&pending);
-        }
-        let has_blocked = response.as_ref().is_ok_and(is_blocked);
-        blocked_since = if has_blocked { blocked_since.or(Some(Instant::now())) } else { None };
-        if blocked_since.is_some_and(|since: Instant| since.elapsed() >= BLOCKED_GRACE) {
+        printer.print(&pending);
+        if blocked_timer.has_expired(response.as_ref().is_ok_and(is_blocked)) {
             return Err(CliError::new(CliErrorKind::Failed, pending).hint("`hafen status` shows all of it"));
         }
-        let idle = response.as_ref().is_ok_and(|status| is_idle(status, args.revision.as_deref()));
-        idle_since = if idle { idle_since.or(Some(Instant::now())) } else { None };
-        if idle_since.is_some_and(|since| since.elapsed() >= IDLE_GRACE) {
+        if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_idle(status, revision))) {
             return Err(CliError::new(CliErrorKind::Failed, pending).hint(
                 "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it",
             ));
@@ -95,8 +91,8 @@ fn is_commit_id(revision: &str) -> bool {
     !revision.is_empty() && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Everything runs where it should for this commit, all nodes are there, and no fencing attempt is open. So nothing
-/// will change by itself.
+/// Whether nothing will change by itself: everything runs where it should for this commit, no node is lost or joining,
+/// and no fencing attempt is open.
 fn is_idle(status: &StatusView, revision: Option<&str>) -> bool {
     unmet_condition(status, &[WaitCondition::Synced], revision).is_none()
         && status.fencing.iter().all(|attempt| attempt.outcome != AttemptOutcome::Open)
@@ -111,70 +107,66 @@ fn is_blocked(status: &StatusView) -> bool {
     status.resources.iter().any(|row| row.verdict.verdict == Verdict::Blocked)
 }
 
-/// If the cluster returned from this commit, the reason. Waiting longer does not help then.
+/// Why the cluster rolled back from this commit. None if it did not, or if the commit has become the target again.
 fn rollback_reason(status: &StatusView, revision: Option<&str>) -> Option<String> {
-    let held_commit = status
-        .rollout
-        .held
-        .iter()
-        .find(|held_commit| revision.is_some_and(|prefix| held_commit.revision.starts_with(prefix)))?;
-    let is_still_target = status.target.as_ref().is_some_and(|target| target.revision == held_commit.revision);
-    let message = || {
-        format!(
-            "the cluster returned from {}: {}",
-            super::status::short_revision(&held_commit.revision),
-            held_commit.why
-        )
-    };
-    (!is_still_target).then(message)
+    let prefix = revision?;
+    let held = status.rollout.held.iter().find(|held| held.revision.starts_with(prefix))?;
+    if status.target.as_ref().is_some_and(|target| target.revision == held.revision) {
+        return None;
+    }
+    Some(format!("the cluster returned from {}: {}", short_revision(&held.revision), held.why))
 }
 
-/// What is still missing. `None` if everything that the user waits for is true.
+/// What is still missing. None if all conditions hold.
 fn unmet_condition(status: &StatusView, conditions: &[WaitCondition], revision: Option<&str>) -> Option<String> {
     if status.health == Health::NoQuorum || is_blocked(status) {
         return Some(status.summary.clone());
     }
-    let target = status.target.as_ref().map(|target| target.revision.as_str());
-    match (revision, target) {
-        (_, None) => return Some("no manifests were pushed yet".to_owned()),
-        (Some(prefix), Some(target)) if !target.starts_with(prefix) => {
-            return Some(format!("the target is still {}", super::status::short_revision(target)));
-        }
-        (Some(_) | None, Some(_)) => {}
+    let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
+    if revision.is_some_and(|prefix| !target.revision.starts_with(prefix)) {
+        return Some(format!("the target is still {}", short_revision(&target.revision)));
     }
-    conditions.iter().find_map(|condition| match condition {
-        WaitCondition::Synced => {
-            if let Some(message) = describe_unheard_node(status) {
-                return Some(message);
-            }
-            let unsettled: Vec<String> = status
-                .resources
-                .iter()
-                .filter(|row| row.verdict.verdict != Verdict::Keep)
-                .map(|row| format!("{} ({})", row.instance, row.verdict.reason))
-                .chain(status.pending_files.first().cloned())
-                .collect();
-            (!unsettled.is_empty()).then(|| unsettled.join(", "))
-        }
-        WaitCondition::Healthy => (status.health != Health::Healthy).then(|| status.summary.clone()),
-        WaitCondition::Confirmed => match status.rollout.trial {
-            TrialView::Off | TrialView::Passed => None,
-            TrialView::On | TrialView::Returned => Some("the commit is on trial".to_owned()),
-            TrialView::Failed => Some("the commit was not confirmed in time".to_owned()),
-        },
-    })
+    conditions.iter().find_map(|condition| condition.why_unmet(status))
 }
 
-/// Names a node that should be there, but is not heard by the node that answers. It may be dead, and its services too.
+impl WaitCondition {
+    /// None if the condition holds.
+    fn why_unmet(self, status: &StatusView) -> Option<String> {
+        match self {
+            Self::Synced => describe_unheard_node(status).or_else(|| describe_unsettled(status)),
+            Self::Healthy if status.health == Health::Healthy => None,
+            Self::Healthy => Some(status.summary.clone()),
+            Self::Confirmed => match status.rollout.trial {
+                TrialView::Off | TrialView::Passed => None,
+                TrialView::On | TrialView::Returned => Some("the commit is on trial".to_owned()),
+                TrialView::Failed => Some("the commit was not confirmed in time".to_owned()),
+            },
+        }
+    }
+}
+
+/// Names a node that should be online, but is not heard by the answering node. It may be dead, and its services too.
 fn describe_unheard_node(status: &StatusView) -> Option<String> {
-    let should_be_heard = |membership| matches!(membership, MembershipView::Joining | MembershipView::Online);
-    let node = status.nodes.iter().find(|node| should_be_heard(node.membership) && !node.is_heard(&status.node))?;
-    let instances = status.resources.iter().filter(|row| row.phase.is_some() && row.node.as_ref() == Some(&node.name));
-    let instances: Vec<&str> = instances.map(|row| row.instance.as_str()).collect();
-    Some(match instances.as_slice() {
-        [] => format!("{} does not hear {}", status.node, node.name),
-        instances => format!("{} does not hear {}, which may run {}", status.node, node.name, instances.join(", ")),
-    })
+    let node = status.nodes.iter().find(|node| {
+        matches!(node.membership, MembershipView::Joining | MembershipView::Online) && !node.is_heard(&status.node)
+    })?;
+    let instances: Vec<&str> =
+        status.resources.iter().filter(|row| row.is_active_on(&node.name)).map(|row| row.instance.as_str()).collect();
+    let mut message = format!("{} does not hear {}", status.node, node.name);
+    if !instances.is_empty() {
+        message += &format!(", which may run {}", instances.join(", "));
+    }
+    Some(message)
+}
+
+/// Lists the instances that are not as desired yet, and the first of the pending files.
+fn describe_unsettled(status: &StatusView) -> Option<String> {
+    let mut unsettled = Vec::new();
+    for row in status.resources.iter().filter(|row| !row.is_settled()) {
+        unsettled.push(format!("{} ({})", row.instance, row.verdict.reason));
+    }
+    unsettled.extend(status.pending_files.first().cloned());
+    if unsettled.is_empty() { None } else { Some(unsettled.join(", ")) }
 }
 
 #[cfg(test)]

@@ -5,6 +5,9 @@
 //! with the commit that last changed it. Exit codes: 0 as desired (or the event is known); 1 not as desired; 2 a file
 //! cannot be read; 105 no such resource or event.
 
+use super::events::format_event;
+use super::history::format_day;
+use super::status::{short_revision, verdict_label};
 use crate::error::{CliError, Exit};
 use crate::input::offline::{LineNumbers, OfflineArgs};
 use crate::print::term;
@@ -12,7 +15,7 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::client::escape;
 use hafen_api::report::verdicts;
 use hafen_api::types::{
-    ChainLink, EventWhyView, FileWhyView, LineCommit, Otherwise, OtherwiseChange, WhyInstance, WhyView,
+    ChainLink, Contribution, EventWhyView, FileWhyView, LineCommit, Otherwise, WhyInstance, WhyView,
 };
 use hafen_model::{NodeId, ResourceId, Score, Spec};
 use hafen_plan as plan;
@@ -40,7 +43,7 @@ pub struct WhyArgs {
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
-    elsewhere: OfflineArgs,
+    offline: OfflineArgs,
     /// Explain why it does not run on this node
     #[arg(long, value_name = "NODE")]
     not: Option<String>,
@@ -53,16 +56,11 @@ pub struct WhyArgs {
 
 pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError> {
     if let Some(index) = args.event {
-        let view: EventWhyView = context.client()?.get(&format!("/v1/events/{index}/why"), &[]).await?;
-        match args.format.output {
-            OutputFormat::Json => term::print_json(&view)?,
-            OutputFormat::Text => term::print(&format_event_causes(&view))?,
-        }
-        return Ok(Exit::Ok);
+        return explain_event(args, index, context).await;
     }
     // clap requires a resource if there is no `--event`.
     let resource = args.resource.as_deref().unwrap_or_default();
-    let view: WhyView = match args.elsewhere.read(&args.path, LineNumbers::Needed)? {
+    let view: WhyView = match args.offline.read(&args.path, LineNumbers::Needed)? {
         Some((spec, state)) => explain_offline(args, resource, &spec, &state)?,
         None if resource.starts_with('/') => return explain_file(args, resource, context).await,
         None => {
@@ -77,24 +75,25 @@ pub async fn run(args: &WhyArgs, context: &CliContext) -> Result<Exit, CliError>
     Ok(if view.as_desired() { Exit::Ok } else { Exit::No })
 }
 
+async fn explain_event(args: &WhyArgs, index: u64, context: &CliContext) -> Result<Exit, CliError> {
+    let view: EventWhyView = context.client()?.get(&format!("/v1/events/{index}/why"), &[]).await?;
+    match args.format.output {
+        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Text => term::print(&format_event_causes(&view))?,
+    }
+    Ok(Exit::Ok)
+}
+
 async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Result<Exit, CliError> {
     let view: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text => {
-            for owner in &view.owners {
-                let (location, commit) =
-                    (owner.at.as_deref().unwrap_or_default(), super::status::short_revision(&view.revision));
-                let header =
-                    format!("{} ({location}), from {} of commit {commit}", term::bold(&owner.of), owner.template);
-                term::print(&format!("{header}\n  {}\n", owner.nodes.join("\n  ")))?;
-            }
-        }
+        OutputFormat::Text => term::print(&format_file_owners(&view))?,
     }
     Ok(if view.as_desired { Exit::Ok } else { Exit::No })
 }
 
-/// The same answer without a daemon.
+/// Computes the answer for a resource without a daemon.
 fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
     let excluded_node = args.not.as_deref().map(NodeId::new);
     let graph = plan::order(spec, state);
@@ -104,10 +103,11 @@ fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -
 /// One paragraph per instance: where it runs, why, and the scores behind that.
 pub fn format_text(view: &WhyView) -> String {
     let commits = CommitsByLocation::new(&view.commits);
-    let instances =
-        view.instances.iter().map(|instance| format_instance(instance, &commits)).collect::<Vec<_>>().join("\n");
-    let mut text = instances;
-    text.extend(view.otherwise.iter().map(|alternative| format_alternative(alternative, &commits)));
+    let paragraphs: Vec<String> = view.instances.iter().map(|instance| format_instance(instance, &commits)).collect();
+    let mut text = paragraphs.join("\n");
+    for alternative in &view.otherwise {
+        text += &format_alternative(alternative, &commits);
+    }
     if view.otherwise_cut_short {
         text += "  not all changes that might move it there were tried: the time limit was reached\n";
     }
@@ -117,14 +117,27 @@ pub fn format_text(view: &WhyView) -> String {
 /// What led to an event, beginning with the nearest cause.
 pub fn format_event_causes(view: &EventWhyView) -> String {
     let commits = CommitsByLocation::new(&view.commits);
-    let mut text = view.stories.iter().map(|links| format_cause_chain(links, &commits)).collect::<Vec<_>>().join("\n");
+    let chains: Vec<String> = view.stories.iter().map(|links| format_cause_chain(links, &commits)).collect();
+    let mut text = chains.join("\n");
     if view.manifests_changed_since {
         text += "  the manifests have changed since: line numbers refer to the current ones\n";
     }
     text
 }
 
-/// For each place in the manifests, the commit that last changed its line.
+/// One paragraph for each file set that contains the file: its origin, and its status on each node.
+fn format_file_owners(view: &FileWhyView) -> String {
+    let commit = short_revision(&view.revision);
+    let mut text = String::new();
+    for owner in &view.owners {
+        let location = owner.at.as_deref().unwrap_or_default();
+        text += &format!("{} ({location}), from {} of commit {commit}\n", term::bold(&owner.of), owner.template);
+        text += &format!("  {}\n", owner.nodes.join("\n  "));
+    }
+    text
+}
+
+/// The commits that an answer refers to, by a location in the manifests or by an abbreviated revision.
 struct CommitsByLocation<'a>(BTreeMap<&'a str, &'a LineCommit>);
 
 impl<'a> CommitsByLocation<'a> {
@@ -132,93 +145,102 @@ impl<'a> CommitsByLocation<'a> {
         Self(commits.iter().map(|commit| (commit.at.as_str(), commit)).collect())
     }
 
-    /// A place with its commit: `db.yaml:4:9, 3f2a91c0de Ada <ada@example.org> 2026-05-01`.
+    /// A location with the commit that last changed it: `db.yaml:4:9, 3f2a91c0de Ada <ada@example.org> 2026-05-01`.
     fn with_commit(&self, location: &str) -> String {
         match self.0.get(location) {
-            Some(commit) => format!("{location}, {}", Self::format_commit(commit)),
+            Some(commit) => format!("{location}, {}", format_commit(commit)),
             None => location.to_owned(),
         }
     }
-
-    fn format_commit(commit: &LineCommit) -> String {
-        let day = jiff::Timestamp::from_second(commit.time).map(|time| time.strftime("%Y-%m-%d").to_string());
-        let short_revision = super::status::short_revision(&commit.revision);
-        format!("{short_revision} {} {}", commit.author, day.unwrap_or_default()).trim_end().to_owned()
-    }
 }
 
+fn format_commit(commit: &LineCommit) -> String {
+    let text = format!("{} {} {}", short_revision(&commit.revision), commit.author, format_day(commit.time));
+    text.trim_end().to_owned()
+}
+
+/// An event and its causes, each followed by the manifest or the commit behind it.
 fn format_cause_chain(links: &[ChainLink], commits: &CommitsByLocation<'_>) -> String {
     let mut text = String::new();
-    for (index, link) in links.iter().enumerate() {
-        let prefix = match (index, link.likely) {
-            (0, _) => "",
-            (_, false) => "  because  ",
-            (_, true) => "  likely because  ",
-        };
-        text += &format!("{prefix}{}", super::events::format_event(&link.event));
-        if let Some(rule) = &link.rule {
-            text +=
-                &format!("           {}\n", term::dim(&format!("{} ({})", rule.what, commits.with_commit(&rule.at))));
+    for (position, link) in links.iter().enumerate() {
+        if position > 0 {
+            text += if link.likely { "  likely because  " } else { "  because  " };
         }
-        if let Some(commit) = link.revision.as_deref().and_then(|revision| commits.0.get(revision)) {
-            text += &format!(
-                "           {}\n",
-                term::dim(&format!("{}: {}", CommitsByLocation::format_commit(commit), commit.subject))
-            );
+        text += &format_event(&link.event);
+        if let Some(rule) = &link.rule {
+            text += &annotation_line(&format!("{} ({})", rule.what, commits.with_commit(&rule.at)));
+        }
+        if let Some(revision) = &link.revision
+            && let Some(commit) = commits.0.get(revision.as_str())
+        {
+            text += &annotation_line(&format!("{}: {}", format_commit(commit), commit.subject));
         }
     }
     text
 }
 
+/// An indented and dimmed line below an event.
+fn annotation_line(text: &str) -> String {
+    format!("           {}\n", term::dim(text))
+}
+
+/// The changes that together would move the resource to the requested node.
 fn format_alternative(alternative: &Otherwise, commits: &CommitsByLocation<'_>) -> String {
-    let format_location = |location: &str| term::dim(&format!(" ({})", commits.with_commit(location)));
-    let describe_change = |change: &OtherwiseChange| {
-        format!("{}{}", change.what, change.at.as_deref().map(format_location).unwrap_or_default())
-    };
-    let changes: Vec<String> = alternative.changes.iter().map(describe_change).collect();
+    let mut changes = Vec::new();
+    for change in &alternative.changes {
+        let mut text = change.what.clone();
+        if let Some(location) = &change.at {
+            text += &term::dim(&format!(" ({})", commits.with_commit(location)));
+        }
+        changes.push(text);
+    }
     format!("  would run on {} {}\n", alternative.node, changes.join(" and "))
 }
 
 fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> String {
-    let current_text = match instance.runs_on.as_slice() {
+    let current = match instance.runs_on.as_slice() {
         [] => "runs nowhere".to_owned(),
         nodes => format!("runs on {}", nodes.join(", ")),
     };
-    let desired_text = match (&instance.assigned_to, instance.role) {
-        (Some(node), Some(role)) => format!(", is to be {role} on {node}"),
-        (Some(node), None) => format!(", is to be on {node}"),
-        (None, _) => ", is to be nowhere".to_owned(),
+    let desired = match (&instance.assigned_to, instance.role) {
+        (Some(node), Some(role)) => format!("is to be {role} on {node}"),
+        (Some(node), None) => format!("is to be on {node}"),
+        (None, _) => "is to be nowhere".to_owned(),
     };
-    let location = instance
-        .verdict
-        .at
-        .as_ref()
-        .map(|location| format!(" ({})", commits.with_commit(location)))
-        .unwrap_or_default();
-    let mut text = format!(
-        "{} {current_text}{desired_text}\n  {}: {}{location}\n",
-        term::bold(&instance.instance),
-        super::status::verdict_label(instance.verdict.verdict),
-        instance.verdict.reason
-    );
-    let contribution_row = |contribution: &hafen_api::types::Contribution| {
-        let score = Score::new(i64::from(contribution.score)).to_string();
-        let location = contribution.at.as_deref().map(|location| commits.with_commit(location)).unwrap_or_default();
-        vec![contribution.node.clone(), format!("{score:>9}"), contribution.reason.clone(), term::dim(&location)]
-    };
-    text += &term::format_table(&instance.contributions.iter().map(contribution_row).collect::<Vec<_>>());
+    let mut text = format!("{} {current}, {desired}\n", term::bold(&instance.instance));
+    text += &format!("  {}: {}", verdict_label(instance.verdict.verdict), instance.verdict.reason);
+    if let Some(location) = &instance.verdict.at {
+        text += &format!(" ({})", commits.with_commit(location));
+    }
+    text += "\n";
+    text += &format_contributions(&instance.contributions, commits);
     if !instance.promotion.is_empty() {
-        text += &format!(
-            "  promotion\n{}",
-            term::format_table(&instance.promotion.iter().map(contribution_row).collect::<Vec<_>>())
-        );
+        text += "  promotion\n";
+        text += &format_contributions(&instance.promotion, commits);
     }
     if !instance.story.is_empty() {
-        let lines: String =
-            format_cause_chain(&instance.story, commits).lines().map(|line| format!("  {line}\n")).collect();
-        text += &format!("  last\n{lines}");
+        text += "  last\n";
+        for line in format_cause_chain(&instance.story, commits).lines() {
+            text += &format!("  {line}\n");
+        }
     }
     text
+}
+
+/// A table of scores, each with its node, its reason and its location.
+fn format_contributions(contributions: &[Contribution], commits: &CommitsByLocation<'_>) -> String {
+    let mut rows = Vec::new();
+    for contribution in contributions {
+        let score = Score::new(i64::from(contribution.score)).to_string();
+        let location = contribution.at.as_deref().map(|location| commits.with_commit(location)).unwrap_or_default();
+        rows.push(vec![
+            contribution.node.clone(),
+            format!("{score:>9}"),
+            contribution.reason.clone(),
+            term::dim(&location),
+        ]);
+    }
+    term::format_table(&rows)
 }
 
 #[cfg(test)]

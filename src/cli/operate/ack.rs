@@ -22,16 +22,9 @@ pub struct AckArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    remark: OneShotArgs,
+    one_shot: OneShotArgs,
 }
 
 pub async fn run(args: &AckArgs, context: &CliContext) -> Result<Exit, CliError> {
-    run_operation(
-        context,
-        Operation::Acknowledge { about: args.about.clone() },
-        &args.remark.to_override_args(),
-        false,
-        None,
-    )
-    .await
+    run_operation(context, Operation::Acknowledge { about: args.about.clone() }, args.one_shot.options()).await
 }

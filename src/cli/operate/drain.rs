@@ -1,15 +1,15 @@
 //! `hafen drain` and `hafen undrain`: empty a node for maintenance, and use it again.
 
-use super::request::{OneShotArgs, OverrideArgs, WaitOptions, run_operation};
+use super::request::{OneShotArgs, OperationOptions, OverrideArgs, WaitOptions, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
-use hafen_api::types::{EventsView, Operation, StatusView};
-use hafen_state::EventKind;
+use hafen_api::types::{EventsView, GuestState, Operation, StatusView};
+use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long one guest may take to return: the usual time-out of a live move.
+/// How long one guest may take to return: the usual time-out of a live migration.
 const GUEST_RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Move everything away from a node, before maintenance on it
@@ -29,9 +29,9 @@ pub struct DrainArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: OverrideArgs,
+    override_args: OverrideArgs,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 /// Let a drained node run resources again
@@ -44,50 +44,65 @@ pub struct UndrainArgs {
     node: String,
     /// Move the guests back that left it during the drain, one after the other
     #[arg(long = "return")]
-    brings_back: bool,
+    return_guests: bool,
     #[command(flatten)]
-    remark: OneShotArgs,
+    one_shot: OneShotArgs,
 }
 
 pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Drain { node: args.node.clone() };
-    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
+    run_operation(context, operation, options).await
 }
 
 pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let (node, options) = (&args.node, args.remark.to_override_args());
-    let guests = if args.brings_back { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
-    run_operation(context, Operation::Undrain { node: node.clone() }, &options, false, None).await?;
+    let node = &args.node;
+    let options = args.one_shot.options();
+    // The status says when the drain began, so the guests must be found before it ends.
+    let guests = if args.return_guests { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
+    run_operation(context, Operation::Undrain { node: node.clone() }, options).await?;
     for resource in guests {
         if options.dry_run {
             term::print(&format!("{resource} would return to {node}\n"))?;
             continue;
         }
-        let wait_options = WaitOptions { timeout: GUEST_RETURN_TIMEOUT, no_wait: false };
-        run_operation(context, Operation::Move { resource, to: node.clone() }, &options, false, Some(&wait_options))
-            .await?;
+        let operation = Operation::Move { resource, to: node.clone() };
+        run_operation(context, operation, OperationOptions { wait: Some(GUEST_RETURN_TIMEOUT), ..options }).await?;
     }
     Ok(Exit::Ok)
 }
 
-/// The running guests whose claims on a node ended since its drain began, unless somebody has placed them by hand.
+/// The running guests that have stopped on a node since its drain began, except those that have an override.
 async fn guests_moved_by_drain(context: &CliContext, node: &str) -> Result<BTreeSet<String>, CliError> {
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let EventsView { events, .. } = client.get("/v1/events", &[("limit", u32::MAX.to_string())]).await?;
+    let scope = OverrideScope::Node(node.into());
     let drain = status
         .overrides
         .iter()
-        .find(|override_| override_.scope == format!("node {node}") && override_.what == "drain");
-    let has_no_override =
-        |name: &String| status.overrides.iter().all(|override_| override_.scope != format!("resource {name}"));
-    let is_running = |name: &String| status.guests.iter().any(|guest| guest.name == *name && guest.state == "running");
-    let events_since_drain =
-        events.into_iter().filter(|event| drain.is_some_and(|drain| event.at_ms >= drain.since_ms));
-    let stop_events =
-        events_since_drain.filter(|event| event.kind == EventKind::Stopped && event.node.as_deref() == Some(node));
-    Ok(stop_events
-        .filter_map(|event| event.instance)
-        .filter(|name| is_running(name) && has_no_override(name))
-        .collect())
+        .find(|override_| override_.has_scope(&scope) && override_.has_kind(&OverrideKind::Drain));
+    let mut guests = BTreeSet::new();
+    let Some(drain) = drain else { return Ok(guests) };
+    for event in events {
+        if event.at_ms >= drain.since_ms
+            && event.kind == EventKind::Stopped
+            && event.node.as_deref() == Some(node)
+            && let Some(name) = event.instance
+            && is_running_guest(&status, &name)
+            && !has_override(&status, &name)
+        {
+            guests.insert(name);
+        }
+    }
+    Ok(guests)
+}
+
+fn is_running_guest(status: &StatusView, name: &str) -> bool {
+    status.guests.iter().any(|guest| guest.name == name && guest.parsed_state() == Some(GuestState::Running))
+}
+
+fn has_override(status: &StatusView, resource: &str) -> bool {
+    let scope = OverrideScope::Resource(resource.into());
+    status.overrides.iter().any(|override_| override_.has_scope(&scope))
 }

@@ -1,7 +1,8 @@
 //! `hafen fence NODE` and its subcommands: power a node off, test its fencing, confirm that it is off, and control its
 //! watchdog.
 
-use super::request::{WaitOptions, wait_for_effect};
+use super::effect::EffectWaiter;
+use super::request::WaitOptions;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
@@ -35,7 +36,7 @@ use std::time::{Duration, Instant};
 )]
 pub struct FenceCommandArgs {
     #[command(subcommand)]
-    verb: Option<FenceSubcommand>,
+    subcommand: Option<FenceSubcommand>,
     #[command(flatten)]
     fence: FenceNodeArgs,
 }
@@ -100,7 +101,7 @@ struct FenceNodeArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -137,7 +138,7 @@ struct FenceConfirmArgs {
 }
 
 pub async fn run(args: &FenceCommandArgs, context: &CliContext) -> Result<Exit, CliError> {
-    match &args.verb {
+    match &args.subcommand {
         None => fence_node(&args.fence, FenceKind::Fence, None, context).await,
         Some(FenceSubcommand::Test(test)) => fence_node(&test.fence, FenceKind::Test, Some(test.level), context).await,
         Some(FenceSubcommand::Check { node, format }) => check_devices(node.clone(), format, context).await,
@@ -181,29 +182,34 @@ async fn check_devices(
 }
 
 fn format_device_check(view: &FenceCheckView) -> String {
-    let device_row = |device: &DeviceAnswerView| {
-        let label = match device.answer {
-            DeviceAnswerState::Usable => term::style_success("can be used"),
-            DeviceAnswerState::Unusable => term::style_error("cannot be used"),
-            DeviceAnswerState::Unknown => term::style_warning("unknown"),
-        };
-        let reason = device.why.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
-        vec![device.device.clone(), format!("of {}", device.node), label + &reason]
-    };
     let rows: Vec<Vec<String>> = view.devices.iter().map(device_row).collect();
     format!("{}\n{}", term::bold(&format!("Fencing devices, asked by {}", view.node)), term::format_table(&rows))
 }
 
-/// What cannot be used counts more than what is not known.
+fn device_row(device: &DeviceAnswerView) -> Vec<String> {
+    let mut result = match device.answer {
+        DeviceAnswerState::Usable => term::style_success("can be used"),
+        DeviceAnswerState::Unusable => term::style_error("cannot be used"),
+        DeviceAnswerState::Unknown => term::style_warning("unknown"),
+    };
+    if let Some(reason) = &device.why {
+        result += &format!(": {reason}");
+    }
+    vec![device.device.clone(), format!("of {}", device.node), result]
+}
+
+/// An unusable device takes precedence over one whose state is unknown.
 fn exit_for_devices(devices: &[DeviceAnswerView]) -> Exit {
-    let has_state = |state: DeviceAnswerState| devices.iter().any(|device| device.answer == state);
-    match (has_state(DeviceAnswerState::Unusable), has_state(DeviceAnswerState::Unknown)) {
-        (true, _) => Exit::No,
-        (false, true) => Exit::CouldNotTell,
-        (false, false) => Exit::Ok,
+    if devices.iter().any(|device| device.answer == DeviceAnswerState::Unusable) {
+        Exit::No
+    } else if devices.iter().any(|device| device.answer == DeviceAnswerState::Unknown) {
+        Exit::CouldNotTell
+    } else {
+        Exit::Ok
     }
 }
 
+/// Fences a node or tests its fencing, and waits for the outcome.
 async fn fence_node(
     args: &FenceNodeArgs,
     kind: FenceKind,
@@ -214,43 +220,51 @@ async fn fence_node(
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let boot = boot_of(&status, &node);
-    let is_off = |node_view: &NodeView| node_view.name == node && node_view.membership == MembershipView::Fenced;
-    if kind == FenceKind::Fence && status.nodes.iter().any(is_off) {
-        term::print_stderr(&format!("{node} is off already{}: nothing was done", boot_suffix(boot.as_ref())));
+    let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
+    if kind == FenceKind::Fence && is_off {
+        term::print_stderr(&format!("{node} is off already{}: nothing was done", boot_suffix(boot.as_deref())));
         return Ok(Exit::Ok);
     }
     if !args.yes {
-        let (name, boot_text) = (term::bold(&node), boot_suffix(boot.as_ref()));
-        term::print_stderr(&format!("{name}{boot_text} will be powered off; {}", describe_workload(&status, &node)));
-        confirm_node_name(&node)?;
-        // The node may have booted while the operator was typing. Compare the boots here, because an older daemon
-        // ignores the boot in the request.
-        let current_boot = boot_of(&client.get("/v1/status", &[]).await?, &node);
-        if current_boot != boot {
-            let message =
-                format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot.as_ref()));
-            return Err(CliError::usage(message).hint("look again: `hafen status`"));
-        }
+        confirm_fencing(&client, &status, &node).await?;
     }
     let request =
         FenceRequest { node: node.clone(), what: kind, reason: args.reason.clone(), level, boot: boot.clone() };
     let response: FenceView = client.post("/v1/fence", &request).await?;
     term::print_stderr(&response.summary);
-    match response.attempt {
-        Some(attempt) if !args.waiting.no_wait => {
-            let started_at = Instant::now();
-            let exit = wait_for_effect(&client, &WaitFor::Attempt { attempt }, 0, args.waiting.timeout).await?;
-            term::print_stderr(&term::style_success("proven off"));
-            match boot {
-                Some(boot) if kind == FenceKind::Test => {
-                    let remaining = args.waiting.timeout.saturating_sub(started_at.elapsed());
-                    wait_until_back(&client, attempt, node, boot, remaining).await
-                }
-                Some(_) | None => Ok(exit),
-            }
-        }
-        Some(_) | None => Ok(Exit::Ok),
+
+    let Some(attempt) = response.attempt else { return Ok(Exit::Ok) };
+    let Some(timeout) = args.wait.timeout() else { return Ok(Exit::Ok) };
+    let started_at = Instant::now();
+    EffectWaiter::new(&client, &WaitFor::Attempt { attempt }).wait(timeout).await?;
+    term::print_stderr(&term::style_success("proven off"));
+    if kind == FenceKind::Test
+        && let Some(boot) = boot
+    {
+        wait_until_back(&client, attempt, node, boot, timeout.saturating_sub(started_at.elapsed())).await?;
     }
+    Ok(Exit::Ok)
+}
+
+/// Shows what the node runs according to `status`, and asks the operator to confirm that it is to be powered off.
+async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Result<(), CliError> {
+    let boot = boot_of(status, node);
+    term::print_stderr(&format!(
+        "{}{} will be powered off; {}",
+        term::bold(node),
+        boot_suffix(boot.as_deref()),
+        describe_workload(status, node)
+    ));
+    confirm_node_name(node)?;
+    // The node may have booted while the operator was typing. Compare the boots here, because an older daemon ignores
+    // the boot in the request.
+    let current_boot = boot_of(&client.get("/v1/status", &[]).await?, node);
+    if current_boot != boot {
+        let message =
+            format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot.as_deref()));
+        return Err(CliError::usage(message).hint("look again: `hafen status`"));
+    }
+    Ok(())
 }
 
 /// Waits until a tested node is back with a new boot. Returns at once if its policy leaves it switched off.
@@ -259,21 +273,21 @@ async fn wait_until_back(
     attempt: u64,
     node: String,
     boot: String,
-    remaining: Duration,
-) -> Result<Exit, CliError> {
+    timeout: Duration,
+) -> Result<(), CliError> {
     let status: StatusView = client.get("/v1/status", &[]).await?;
-    let action = status.fencing.iter().find(|fencing| fencing.attempt == attempt).map(|fencing| fencing.action);
-    if action == Some(FencingAction::Off) {
+    if status.fencing.iter().any(|fencing| fencing.attempt == attempt && fencing.action == FencingAction::Off) {
         term::print_stderr(&format!(
             "{node} stays off (`fencing.action: Off`, or fenced too often): switch it on yourself"
         ));
-        return Ok(Exit::Ok);
+        return Ok(());
     }
-    let exit = wait_for_effect(client, &WaitFor::BackAfter { node: node.clone(), boot }, 0, remaining).await?;
+    EffectWaiter::new(client, &WaitFor::BackAfter { node: node.clone(), boot }).wait(timeout).await?;
     term::print_stderr(&format!("{node} {}", term::style_success("is back")));
-    Ok(exit)
+    Ok(())
 }
 
+/// Records the operator's statement that a node is off.
 async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
     let client = context.client()?;
     if args.reason.trim().is_empty() {
@@ -284,7 +298,7 @@ async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Ex
         let status: StatusView = client.get("/v1/status", &[]).await?;
         // The operator confirms the boot that was shown, not one that joined while the operator was typing.
         boot = boot_of(&status, &args.node);
-        let boot_text = boot_suffix(boot.as_ref());
+        let boot_text = boot_suffix(boot.as_deref());
         term::print_stderr(&format!(
             "You state that {}{boot_text} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
             term::bold(&args.node),
@@ -305,17 +319,23 @@ async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Ex
     Ok(Exit::Ok)
 }
 
-fn boot_of(status: &StatusView, node: &str) -> Option<String> {
-    status.nodes.iter().find(|node_view| node_view.name == node)?.boot.clone()
+fn find_node<'a>(status: &'a StatusView, name: &str) -> Option<&'a NodeView> {
+    status.nodes.iter().find(|node| node.name == name)
 }
 
-fn boot_suffix(boot: Option<&String>) -> String {
+fn boot_of(status: &StatusView, node: &str) -> Option<String> {
+    find_node(status, node)?.boot.clone()
+}
+
+/// Names a boot after the name of its node. Empty if the node never joined.
+fn boot_suffix(boot: Option<&str>) -> String {
     boot.map(|boot| format!(" (boot {boot})")).unwrap_or_default()
 }
 
+/// Says which instances a node may be running.
 fn describe_workload(status: &StatusView, node: &str) -> String {
-    let is_on_node = |row: &&hafen_api::types::ResourceView| row.phase.is_some() && row.node.as_deref() == Some(node);
-    let names: Vec<&str> = status.resources.iter().filter(is_on_node).map(|row| row.instance.as_str()).collect();
+    let names: Vec<&str> =
+        status.resources.iter().filter(|row| row.is_active_on(node)).map(|row| row.instance.as_str()).collect();
     if names.is_empty() { "it runs nothing".to_owned() } else { format!("it may run {}", names.join(", ")) }
 }
 

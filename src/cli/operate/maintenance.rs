@@ -25,7 +25,7 @@ pub struct MaintenanceArgs {
     #[arg(long)]
     resource: Option<String>,
     #[command(flatten)]
-    wish: OverrideArgs,
+    override_args: OverrideArgs,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
@@ -35,10 +35,11 @@ enum OnOff {
 }
 
 pub async fn run(args: &MaintenanceArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let (node, resource) = (args.node.clone(), args.resource.clone());
+    let node = args.node.clone();
+    let resource = args.resource.clone();
     let operation = match args.state {
         OnOff::On => Operation::Maintenance { node, resource },
         OnOff::Off => Operation::EndMaintenance { node, resource },
     };
-    run_operation(context, operation, &args.wish, false, None).await
+    run_operation(context, operation, args.override_args.options()).await
 }

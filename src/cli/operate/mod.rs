@@ -3,6 +3,7 @@
 pub(crate) mod ack;
 pub(crate) mod cleanup;
 pub(crate) mod drain;
+pub(crate) mod effect;
 pub(crate) mod fence;
 pub(crate) mod maintenance;
 pub(crate) mod move_;

@@ -1,6 +1,6 @@
 //! `hafen move`: moves a resource to another node.
 
-use super::request::{OverrideArgs, WaitOptions, run_operation};
+use super::request::{OperationOptions, OverrideArgs, WaitOptions, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -18,14 +18,14 @@ pub struct MoveArgs {
     /// The resource, group or clone
     resource: String,
     #[command(flatten)]
-    place: MoveDestinationArgs,
+    destination: MoveDestinationArgs,
     /// Move it even if it cannot run there now, or if the move stops it
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: OverrideArgs,
+    override_args: OverrideArgs,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 #[derive(Debug, clap::Args)]
@@ -44,10 +44,11 @@ struct MoveDestinationArgs {
 
 pub async fn run(args: &MoveArgs, context: &CliContext) -> Result<Exit, CliError> {
     let resource = args.resource.clone();
-    let operation = match (&args.place.to, &args.place.away_from) {
+    let operation = match (&args.destination.to, &args.destination.away_from) {
         (Some(to), _) => Operation::Move { resource, to: to.clone() },
         (None, Some(node)) => Operation::Ban { resource, node: node.clone() },
         (None, None) => Operation::Unmove { resource },
     };
-    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
+    run_operation(context, operation, options).await
 }

@@ -1,6 +1,6 @@
 //! `hafen promote` and `hafen rejoin`: an operator's decisions about replicas that do not have the same data.
 
-use super::request::{OneShotArgs, WaitOptions, run_operation};
+use super::request::{OneShotArgs, OperationOptions, WaitOptions, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -24,9 +24,9 @@ pub struct PromoteArgs {
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
-    remark: OneShotArgs,
+    one_shot: OneShotArgs,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 /// Let a previous primary rejoin after a loss was accepted
@@ -44,16 +44,17 @@ pub struct RejoinArgs {
     #[arg(long, value_name = "NODE")]
     on: String,
     #[command(flatten)]
-    remark: OneShotArgs,
+    one_shot: OneShotArgs,
 }
 
 pub async fn promote(args: &PromoteArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation =
         Operation::Promote { resource: args.resource.clone(), node: args.on.clone(), accept_loss: args.accept_loss };
-    run_operation(context, operation, &args.remark.to_override_args(), false, Some(&args.waiting)).await
+    let options = OperationOptions { wait: args.wait.timeout(), ..args.one_shot.options() };
+    run_operation(context, operation, options).await
 }
 
 pub async fn rejoin(args: &RejoinArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Rejoin { resource: args.resource.clone(), node: args.on.clone() };
-    run_operation(context, operation, &args.remark.to_override_args(), false, None).await
+    run_operation(context, operation, args.one_shot.options()).await
 }

@@ -3,21 +3,24 @@
 //! The stop is an override that ends after a minute, and this command renews it while it waits. So a command that is
 //! killed leaves nothing stopped.
 
-use super::request::{OverrideArgs, run_operation, timeout_error, wait_for_effect};
+use super::effect::{EffectWaiter, timeout_error};
+use super::request::{OperationOptions, print_stop_warnings, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
 use hafen_api::Client;
-use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, ResourceView, StatusView, WaitFor};
+use hafen_api::types::{OperateRequest, Operation, OperationView, OverrideView, StatusView, WaitFor};
 use hafen_model::Role;
+use hafen_state::{OverrideKind, OverrideScope};
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 /// How long the stop lasts if this command is killed.
 const OVERRIDE_TTL: Duration = Duration::from_secs(60);
+/// How often the stop is renewed while the service is still stopping.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
-/// How long an interrupted command tries to end its stop.
+/// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 const AUTO_START_HINT: &str = "it starts by itself within a minute";
 
@@ -47,23 +50,18 @@ pub struct RestartArgs {
 
 pub async fn run(args: &RestartArgs, context: &CliContext) -> Result<Exit, CliError> {
     if args.dry_run {
-        let options = OverrideArgs { reason: args.reason.clone(), until: None, dry_run: true };
-        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, &options, false, None)
-            .await;
+        let options = OperationOptions { reason: &args.reason, dry_run: true, ..Default::default() };
+        return run_operation(context, Operation::Stop { resource: args.resource.clone() }, options).await;
     }
     let restart = RestartOperation {
         client: context.client()?,
         args,
         deadline: Instant::now() + args.timeout,
-        has_pinned_node: false.into(),
+        has_pinned_node: Cell::new(false),
     };
     tokio::select! {
-        result = restart.run() => result,
-        _ = tokio::signal::ctrl_c() => {
-            let error = CliError::new(CliErrorKind::Failed, format!("interrupted; {} starts again", args.resource));
-            let abort_result = tokio::time::timeout(INTERRUPT_CLEANUP_TIMEOUT, restart.abort(error)).await;
-            Err(abort_result.unwrap_or_else(|_| CliError::new(CliErrorKind::Failed, "interrupted").hint(AUTO_START_HINT)))
-        }
+        result = restart.run() => result.map(|()| Exit::Ok),
+        _ = tokio::signal::ctrl_c() => Err(restart.interrupt().await),
     }
 }
 
@@ -71,39 +69,48 @@ struct RestartOperation<'a> {
     client: Client,
     args: &'a RestartArgs,
     deadline: Instant,
-    /// Whether this command ties the service to its node.
+    /// Whether this command has created a move override that keeps the service on its node.
     has_pinned_node: Cell<bool>,
 }
 
 impl RestartOperation<'_> {
-    async fn run(&self) -> Result<Exit, CliError> {
+    async fn run(&self) -> Result<(), CliError> {
         let resource = &self.args.resource;
         let status_before = self.fetch_status().await?;
-        if let Some(stop) = self.find_override(&status_before, "stop") {
+        if let Some(stop) = self.find_stop(&status_before) {
             return Err(self.already_stopped_error(stop));
         }
-        let stop = self.send_operation(Operation::Stop { resource: resource.clone() }, false).await?;
-        print_warnings(&stop.stops);
+        let stop = self.send(self.stop_request()).await?;
+        print_stop_warnings(&stop);
         term::print_stderr(&format!("restarting {resource}"));
         if let Err(error) = self.wait_until_stopped(&stop).await {
             return Err(self.abort(error).await);
         }
         self.ensure_stop_is_ours().await?;
-        let previous_node =
-            sole_node(&status_before, &stop.wait_for).filter(|_| !self.has_move_override(&status_before));
-        if let Some(to) = &previous_node {
-            // Without a claim nothing else ties the service to its node.
-            self.has_pinned_node.set(true);
-            self.send_operation(Operation::Move { resource: resource.clone(), to: to.clone() }, true).await?;
+
+        // A move or ban by an operator already says where the service is to run, and must outlast the restart.
+        if !self.overrides(&status_before).any(OverrideView::is_move_or_ban)
+            && let Some(node) = sole_node(&status_before, &stop.wait_for)
+        {
+            self.pin(node).await?;
         }
-        let start = self.send_operation(Operation::Start { resource: resource.clone() }, false).await?;
-        print_warnings(&start.stops);
+        let start = self.start().await?;
+        print_stop_warnings(&start);
         if starts_nothing(&start) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
         }
-        let start_result = self.wait(&start).await;
+        let result = EffectWaiter::for_response(&self.client, &start).wait(self.remaining_time()).await;
         self.unpin().await;
-        start_result
+        result
+    }
+
+    /// Tries for a short time to start the service again after Ctrl-C. Returns the error to report.
+    async fn interrupt(&self) -> CliError {
+        let error = CliError::new(CliErrorKind::Failed, format!("interrupted; {} starts again", self.args.resource));
+        match tokio::time::timeout(INTERRUPT_CLEANUP_TIMEOUT, self.abort(error)).await {
+            Ok(error) => error,
+            Err(_) => CliError::new(CliErrorKind::Failed, "interrupted").hint(AUTO_START_HINT),
+        }
     }
 
     /// Lets the service run again after this error. Returns the error to report.
@@ -111,96 +118,99 @@ impl RestartOperation<'_> {
         if let Err(other_stop_error) = self.ensure_stop_is_ours().await {
             return other_stop_error;
         }
-        let start_result = self.send_operation(Operation::Start { resource: self.args.resource.clone() }, false).await;
+        let start_result = self.start().await;
         self.unpin().await;
         if start_result.is_ok() { error } else { error.hint(AUTO_START_HINT) }
     }
 
+    async fn start(&self) -> Result<OperationView, CliError> {
+        self.send(self.request(Operation::Start { resource: self.args.resource.clone() })).await
+    }
+
+    /// Makes the service start on this node. A stopped service has no claim, so nothing else keeps it there.
+    async fn pin(&self, node: String) -> Result<(), CliError> {
+        self.has_pinned_node.set(true);
+        let request = self.expiring_request(Operation::Move { resource: self.args.resource.clone(), to: node });
+        self.send(OperateRequest { force: true, ..request }).await?;
+        Ok(())
+    }
+
     async fn unpin(&self) {
         if self.has_pinned_node.get() {
-            // The move ends by itself if this fails.
-            let _ = self.send_operation(Operation::Unmove { resource: self.args.resource.clone() }, false).await;
+            // The move expires by itself if this fails.
+            let _ = self.send(self.request(Operation::Unmove { resource: self.args.resource.clone() })).await;
         }
     }
 
-    async fn fetch_status(&self) -> Result<StatusView, CliError> {
-        Ok(self.client.get("/v1/status", &[]).await?)
+    /// Waits until no instance of the service is active, and renews the stop meanwhile.
+    async fn wait_until_stopped(&self, stop: &OperationView) -> Result<(), CliError> {
+        let mut index = stop.index.unwrap_or(0);
+        loop {
+            let waiter = EffectWaiter::new(&self.client, &stop.wait_for).since_index(index);
+            match waiter.wait(self.remaining_time().min(RENEW_INTERVAL)).await {
+                Err(error) if error.kind == CliErrorKind::TimedOut => {}
+                result => return result,
+            }
+            if self.remaining_time().is_zero() {
+                return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
+            }
+            self.ensure_stop_is_ours().await?;
+            let renewal = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
+            index = renewal.index.unwrap_or(index);
+        }
     }
 
-    async fn send_operation(&self, operation: Operation, force: bool) -> Result<OperationView, CliError> {
-        let has_ttl = matches!(operation, Operation::Stop { .. } | Operation::Move { .. });
-        let request = OperateRequest {
-            operation,
-            reason: self.args.reason.clone(),
-            expires_ms: None,
-            lasts_ms: has_ttl.then_some(OVERRIDE_TTL.as_millis() as u64),
-            dry_run: false,
-            force,
-        };
-        Ok(self.client.post("/v1/operate", &request).await?)
+    /// Fails if somebody else has stopped the service meanwhile, because that stop must stay.
+    async fn ensure_stop_is_ours(&self) -> Result<(), CliError> {
+        let status = self.fetch_status().await?;
+        if let Some(stop) = self.find_stop(&status)
+            && (stop.reason != self.args.reason || stop.expires_ms.is_none())
+        {
+            return Err(self.already_stopped_error(stop));
+        }
+        Ok(())
+    }
+
+    fn already_stopped_error(&self, stop: &OverrideView) -> CliError {
+        let resource = &self.args.resource;
+        CliError::new(CliErrorKind::Failed, format!("{} stopped {resource}, so it is not restarted", stop.by))
+            .hint(format!("`hafen start {resource}` starts it"))
+    }
+
+    /// The overrides of the service.
+    fn overrides<'s>(&self, status: &'s StatusView) -> impl Iterator<Item = &'s OverrideView> + use<'s> {
+        let scope = OverrideScope::Resource(self.args.resource.as_str().into());
+        status.overrides.iter().filter(move |override_| override_.has_scope(&scope))
+    }
+
+    fn find_stop<'s>(&self, status: &'s StatusView) -> Option<&'s OverrideView> {
+        self.overrides(status).find(|override_| override_.has_kind(&OverrideKind::Stop))
     }
 
     fn remaining_time(&self) -> Duration {
         self.deadline.saturating_duration_since(Instant::now())
     }
 
-    async fn wait(&self, response: &OperationView) -> Result<Exit, CliError> {
-        wait_for_effect(&self.client, &response.wait_for, response.index.unwrap_or(0), self.remaining_time()).await
+    fn request(&self, operation: Operation) -> OperateRequest {
+        let reason = self.args.reason.clone();
+        OperateRequest { operation, reason, expires_ms: None, lasts_ms: None, dry_run: false, force: false }
     }
 
-    /// Waits until nothing of the service is left, and renews the stop meanwhile.
-    async fn wait_until_stopped(&self, stop: &OperationView) -> Result<(), CliError> {
-        let mut index = stop.index.unwrap_or(0);
-        loop {
-            match wait_for_effect(&self.client, &stop.wait_for, index, self.remaining_time().min(RENEW_INTERVAL)).await
-            {
-                Ok(_) => return Ok(()),
-                Err(error) if error.kind != CliErrorKind::TimedOut => return Err(error),
-                Err(_) if self.remaining_time().is_zero() => {
-                    return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
-                }
-                Err(_) => {
-                    self.ensure_stop_is_ours().await?;
-                    let stop =
-                        self.send_operation(Operation::Stop { resource: self.args.resource.clone() }, true).await?;
-                    index = stop.index.unwrap_or(index);
-                }
-            }
-        }
+    /// A request for an override that ends by itself if this command is killed.
+    fn expiring_request(&self, operation: Operation) -> OperateRequest {
+        OperateRequest { lasts_ms: Some(OVERRIDE_TTL.as_millis() as u64), ..self.request(operation) }
     }
 
-    fn find_override<'s>(&self, status: &'s StatusView, prefix: &str) -> Option<&'s OverrideView> {
-        let scope = format!("resource {}", self.args.resource);
-        status.overrides.iter().find(|override_| override_.scope == scope && override_.what.starts_with(prefix))
+    fn stop_request(&self) -> OperateRequest {
+        self.expiring_request(Operation::Stop { resource: self.args.resource.clone() })
     }
 
-    fn already_stopped_error(&self, stop: &OverrideView) -> CliError {
-        CliError::new(
-            CliErrorKind::Failed,
-            format!("{} stopped {}, so it is not restarted", stop.by, self.args.resource),
-        )
-        .hint(format!("`hafen start {}` starts it", self.args.resource))
+    async fn send(&self, request: OperateRequest) -> Result<OperationView, CliError> {
+        Ok(self.client.post("/v1/operate", &request).await?)
     }
 
-    /// Fails if somebody else stopped the service meanwhile. That stop must stay.
-    async fn ensure_stop_is_ours(&self) -> Result<(), CliError> {
-        let status = self.fetch_status().await?;
-        let is_foreign =
-            |override_: &&OverrideView| override_.reason != self.args.reason || override_.expires_ms.is_none();
-        self.find_override(&status, "stop")
-            .filter(is_foreign)
-            .map_or(Ok(()), |stop| Err(self.already_stopped_error(stop)))
-    }
-
-    /// Whether an operator already says where the service is to run. That must outlast the restart.
-    fn has_move_override(&self, status: &StatusView) -> bool {
-        self.find_override(status, "move to ").is_some() || self.find_override(status, "ban from ").is_some()
-    }
-}
-
-fn print_warnings(stops: &[String]) {
-    for stop in stops {
-        term::print_stderr(&format!("{}: {stop}", term::style_warning("warning")));
+    async fn fetch_status(&self) -> Result<StatusView, CliError> {
+        Ok(self.client.get("/v1/status", &[]).await?)
     }
 }
 
@@ -209,19 +219,21 @@ fn starts_nothing(start: &OperationView) -> bool {
     !start.stops.is_empty() && matches!(&start.wait_for, WaitFor::Started { instances } if instances.is_empty())
 }
 
-/// The only node on which these resources run, or on which they are promoted. None for other clones.
+/// The node on which the stopped resources ran. Of a clone, only promoted instances count. None unless there is exactly
+/// one such node.
 fn sole_node(status: &StatusView, stopped: &WaitFor) -> Option<String> {
     let WaitFor::Stopped { resources } = stopped else { return None };
-    let is_affected = |row: &&ResourceView| match row.instance.split_once(':') {
-        Some((resource, _)) => row.role == Some(Role::Promoted) && resources.iter().any(|name| name == resource),
-        None => resources.contains(&row.instance),
-    };
-    let active_rows = status.resources.iter().filter(|row| row.phase.is_some()).filter(is_affected);
-    let nodes: BTreeSet<&String> = active_rows.filter_map(|row| row.node.as_ref()).collect();
-    match nodes.into_iter().collect::<Vec<_>>().as_slice() {
-        [node] => Some((*node).clone()),
-        _ => None,
+    let mut nodes = BTreeSet::new();
+    for row in status.resources.iter().filter(|row| row.phase.is_some()) {
+        let is_clone_instance = row.instance != row.resource();
+        if is_clone_instance && row.role != Some(Role::Promoted) {
+            continue;
+        }
+        if resources.iter().any(|name| name == row.resource()) {
+            nodes.extend(row.node.clone());
+        }
     }
+    if nodes.len() == 1 { nodes.pop_first() } else { None }
 }
 
 #[cfg(test)]

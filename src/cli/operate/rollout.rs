@@ -1,6 +1,6 @@
 //! `hafen confirm` and `hafen rollback`: keep the target, or return to the last good one.
 
-use super::request::{OverrideArgs, WaitOptions, run_operation};
+use super::request::{OperationOptions, WaitOptions, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -39,15 +39,20 @@ pub struct RollbackArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 pub async fn confirm(args: &ConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OverrideArgs { reason: String::new(), until: None, dry_run: false };
-    run_operation(context, Operation::Confirm { revision: args.revision.clone() }, &options, false, None).await
+    run_operation(context, Operation::Confirm { revision: args.revision.clone() }, OperationOptions::default()).await
 }
 
 pub async fn rollback(args: &RollbackArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OverrideArgs { reason: args.reason.clone(), until: None, dry_run: args.dry_run };
-    run_operation(context, Operation::Rollback, &options, args.force, Some(&args.waiting)).await
+    let options = OperationOptions {
+        reason: &args.reason,
+        until: None,
+        dry_run: args.dry_run,
+        force: args.force,
+        wait: args.wait.timeout(),
+    };
+    run_operation(context, Operation::Rollback, options).await
 }

@@ -1,6 +1,6 @@
 //! `hafen stop` and `hafen start`: stop a service for a while without a commit, and let it run again.
 
-use super::request::{OverrideArgs, WaitOptions, run_operation};
+use super::request::{OperationOptions, OverrideArgs, WaitOptions, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -22,9 +22,9 @@ pub struct StopArgs {
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wish: OverrideArgs,
+    override_args: OverrideArgs,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 /// Start a resource, group or clone that was stopped with `hafen stop`
@@ -42,16 +42,17 @@ pub struct StartArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    waiting: WaitOptions,
+    wait: WaitOptions,
 }
 
 pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliError> {
     let operation = Operation::Stop { resource: args.resource.clone() };
-    run_operation(context, operation, &args.wish, args.force, Some(&args.waiting)).await
+    let options = OperationOptions { force: args.force, wait: args.wait.timeout(), ..args.override_args.options() };
+    run_operation(context, operation, options).await
 }
 
 pub async fn start(args: &StartArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OverrideArgs { reason: String::new(), until: None, dry_run: args.dry_run };
+    let options = OperationOptions { dry_run: args.dry_run, wait: args.wait.timeout(), ..Default::default() };
     let operation = Operation::Start { resource: args.resource.clone() };
-    run_operation(context, operation, &options, false, Some(&args.waiting)).await
+    run_operation(context, operation, options).await
 }

@@ -1,8 +1,8 @@
 //! `hafen suspend` and `hafen resume`: refuse new targets for a while, and accept them again.
 
-use super::request::{OverrideArgs, run_operation};
+use super::request::{OperationOptions, OverrideArgs, run_operation};
 use crate::CliContext;
-use crate::error::{CliError, CliErrorKind, Exit};
+use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
 /// Accept no new target for a while
@@ -17,7 +17,7 @@ use hafen_api::types::Operation;
   hafen resume")]
 pub struct SuspendArgs {
     #[command(flatten)]
-    wish: OverrideArgs,
+    override_args: OverrideArgs,
 }
 
 /// Accept new targets again
@@ -27,14 +27,13 @@ pub struct SuspendArgs {
 pub struct ResumeArgs {}
 
 pub async fn suspend(args: &SuspendArgs, context: &CliContext) -> Result<Exit, CliError> {
-    if args.wish.reason.is_empty() {
-        return Err(CliError::new(CliErrorKind::Usage, "a suspension needs a reason")
+    if args.override_args.reason.is_empty() {
+        return Err(CliError::usage("a suspension needs a reason")
             .hint("hafen suspend --until 2h --reason 'storage is being migrated'"));
     }
-    run_operation(context, Operation::Suspend, &args.wish, false, None).await
+    run_operation(context, Operation::Suspend, args.override_args.options()).await
 }
 
 pub async fn resume(_: &ResumeArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let options = OverrideArgs { reason: String::new(), until: None, dry_run: false };
-    run_operation(context, Operation::Resume, &options, false, None).await
+    run_operation(context, Operation::Resume, OperationOptions::default()).await
 }

@@ -2,7 +2,10 @@
 
 use super::*;
 use expect_test::expect_file;
-use hafen_api::types::{AlarmView, LevelView, LinkView, OverrideView, TargetView, TrustView, VerdictView};
+use hafen_api::types::{
+    AlarmView, AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, LinkView, MembershipView, NodeView,
+    OverrideView, ResourceView, TargetView, TrustView, Verdict, VerdictView,
+};
 use hafen_model::{FencingAction, NodeRole, Role};
 
 const NOW_MS: u64 = 1_777_636_800_000;
@@ -67,6 +70,7 @@ fn resource(instance: &str, node: Option<&str>, phase: Option<&str>, verdict: Ve
 
 pub fn healthy_status() -> StatusView {
     StatusView {
+        detected_problems: Vec::new(),
         causes: Vec::new(),
         pending_files: Vec::new(),
         guests: Vec::new(),

@@ -3,10 +3,12 @@
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
+use hafen_api::Client;
 use hafen_api::client::escape;
 use hafen_api::report::guests::CONSOLE_HEADER;
+use hafen_api::types::compat::node_of_console_id;
 use nix::sys::termios::{self, SetArg, Termios};
-use std::io::{Read, Write};
+use std::io::{IsTerminal, Read, Write};
 use tokio::sync::mpsc;
 
 /// Ctrl-], as in telnet and virsh.
@@ -28,16 +30,17 @@ pub struct VmConsoleArgs {
     screen: bool,
 }
 
-/// Passes every key on, until it is dropped.
+/// Keeps the terminal in raw mode, in which every key reaches the guest, and restores the original mode when dropped.
 struct RawTerminal(Termios);
 
 impl RawTerminal {
-    /// None: the input is no terminal.
+    /// None if standard input is not a terminal.
     fn enable() -> Option<Self> {
         let original_mode = termios::tcgetattr(std::io::stdin()).ok()?;
         let mut raw_mode = original_mode.clone();
         termios::cfmakeraw(&mut raw_mode);
-        termios::tcsetattr(std::io::stdin(), SetArg::TCSANOW, &raw_mode).ok().map(|()| Self(original_mode))
+        termios::tcsetattr(std::io::stdin(), SetArg::TCSANOW, &raw_mode).ok()?;
+        Some(Self(original_mode))
     }
 }
 
@@ -48,43 +51,62 @@ impl Drop for RawTerminal {
 }
 
 pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let (client, name) = (context.client()?, &args.resource);
-    if args.screen && std::io::IsTerminal::is_terminal(&std::io::stdout()) {
+    let client = context.client()?;
+    let name = &args.resource;
+    if args.screen && std::io::stdout().is_terminal() {
         return Err(CliError::usage("a terminal cannot show a screen").hint("`hafen login` opens the pages that can"));
     }
     let mut response = client.open(&format!("/v1/guests/{}/console?screen={}", escape(name), args.screen)).await?;
     let id = response.headers().get(CONSOLE_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
-    term::print_stderr(&format!("connected to {name} on {}; Ctrl-] ends it", id.split_once('.').unwrap_or_default().1));
-    let raw_terminal = (!args.screen).then(RawTerminal::enable).flatten();
-    let (key_sender, mut key_receiver) = mpsc::channel::<Vec<u8>>(16);
-    std::thread::spawn(move || {
-        let mut chunk = [0; 4096];
-        while let Ok(count @ 1..) = std::io::stdin().read(&mut chunk)
-            && key_sender.blocking_send(chunk[..count].to_vec()).is_ok()
-        {}
-    });
-    let forward_input = async {
-        while let Some(keys) = key_receiver.recv().await {
-            let escape_position = keys.iter().position(|key| *key == ESCAPE_KEY && !args.screen);
-            client
-                .send_bytes(&format!("/v1/consoles/{id}"), keys[..escape_position.unwrap_or(keys.len())].to_vec())
-                .await?;
-            if escape_position.is_some() {
-                return Ok::<_, CliError>("");
-            }
-        }
-        // A script that has nothing more to say still reads. A viewer that has gone does not.
-        if args.screen { Ok("") } else { std::future::pending().await }
-    };
+    term::print_stderr(&format!("connected to {name} on {}; Ctrl-] ends it", node_of_console_id(&id)));
+    let raw_terminal = if args.screen { None } else { RawTerminal::enable() };
     let forward_output = async {
         while let Ok(Some(chunk)) = response.chunk().await {
-            let mut out = std::io::stdout();
-            out.write_all(&chunk).and_then(|()| out.flush())?;
+            let mut stdout = std::io::stdout();
+            stdout.write_all(&chunk)?;
+            stdout.flush()?;
         }
-        Ok::<_, CliError>("the connection has ended; `hafen vm list` shows where the guest is")
+        Ok::<(), CliError>(())
     };
-    let closing_message = tokio::select! { result = forward_input => result, result = forward_output => result };
+    let closing_message = tokio::select! {
+        // The empty message only moves the cursor to a new line.
+        result = forward_input(args, &client, &id) => result.map(|()| ""),
+        result = forward_output => result.map(|()| "the connection has ended; `hafen vm list` shows where the guest is"),
+    };
     drop(raw_terminal);
     term::print_stderr(closing_message?);
     Ok(Exit::Ok)
+}
+
+/// Sends standard input to an open console. Returns when the user closes the console.
+async fn forward_input(args: &VmConsoleArgs, client: &Client, id: &str) -> Result<(), CliError> {
+    let path = format!("/v1/consoles/{id}");
+    let mut input = read_stdin_in_background();
+    while let Some(mut bytes) = input.recv().await {
+        // VNC is a binary protocol, in which the escape key has no special meaning.
+        if !args.screen
+            && let Some(position) = bytes.iter().position(|byte| *byte == ESCAPE_KEY)
+        {
+            bytes.truncate(position);
+            client.send_bytes(&path, bytes).await?;
+            return Ok(());
+        }
+        client.send_bytes(&path, bytes).await?;
+    }
+    // The end of the input means that a VNC viewer has exited. A script on the serial line may still read the output.
+    if args.screen { Ok(()) } else { std::future::pending().await }
+}
+
+/// Reads standard input on a thread of its own, because a blocking read cannot be cancelled.
+fn read_stdin_in_background() -> mpsc::Receiver<Vec<u8>> {
+    let (sender, receiver) = mpsc::channel(16);
+    std::thread::spawn(move || {
+        let mut buffer = [0; 4096];
+        while let Ok(count @ 1..) = std::io::stdin().read(&mut buffer) {
+            if sender.blocking_send(buffer[..count].to_vec()).is_err() {
+                break;
+            }
+        }
+    });
+    receiver
 }

@@ -2,7 +2,8 @@
 
 mod console;
 
-use super::request::{OverrideArgs, POLL_INTERVAL, WaitOptions, run_operation};
+use super::effect::POLL_INTERVAL;
+use super::request::{OperationOptions, WaitOptions, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -10,7 +11,7 @@ use crate::{CliContext, OutputFormat, OutputFormatArgs};
 use hafen_api::types::{DiskView, GuestView, GuestsView, Operation, StatusView};
 use hafen_model::spec::guest::SizeMib;
 use std::io::IsTerminal;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// List, start and stop virtual machines, open their consoles, and look after their disks
 ///
@@ -57,18 +58,18 @@ enum DiskSubcommand {
     #[command(after_help = "Examples:\n  hafen vm disk destroy old-root --dry-run\n  hafen vm disk destroy old-root")]
     Destroy {
         #[command(flatten)]
-        named: DiskArgs,
+        disk_args: DiskArgs,
         /// Do not ask
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
-        waiting: WaitOptions,
+        wait: WaitOptions,
     },
     /// Let one copy count although the other, which is lost, may be newer. The newer writes are lost
     #[command(after_help = "Examples:\n  hafen vm disk accept shop-root --on n2 --dry-run")]
     Accept {
         #[command(flatten)]
-        named: DiskArgs,
+        disk_args: DiskArgs,
         /// The node whose copy counts
         #[arg(long, value_name = "NODE")]
         on: String,
@@ -89,46 +90,49 @@ struct DiskArgs {
 
 pub async fn run(args: &VmArgs, context: &CliContext) -> Result<Exit, CliError> {
     match &args.command {
-        VmSubcommand::List(format) => {
-            print_list(context, format, |view| format_guests(&view.guests, &view.disks)).await
-        }
+        VmSubcommand::List(format) => print_list(context, format, format_guests).await,
         VmSubcommand::Start(args) => stop::start(args, context).await,
         VmSubcommand::Stop(args) => stop::stop(args, context).await,
         VmSubcommand::Reboot(args) => restart::run(args, context).await,
         VmSubcommand::Console(args) => console::run(args, context).await,
-        VmSubcommand::Disk(DiskSubcommand::List(format)) => {
-            print_list(context, format, |view| format_disks(&view.disks)).await
+        VmSubcommand::Disk(command) => run_disk_command(command, context).await,
+    }
+}
+
+async fn run_disk_command(command: &DiskSubcommand, context: &CliContext) -> Result<Exit, CliError> {
+    match command {
+        DiskSubcommand::List(format) => print_list(context, format, format_disks).await,
+        DiskSubcommand::Adopt(disk_args) => {
+            run_operation(context, Operation::AdoptDisk { disk: disk_args.disk.clone() }, disk_args.options()).await
         }
-        VmSubcommand::Disk(DiskSubcommand::Adopt(disk_args)) => {
-            run_disk_operation(context, disk_args, |disk| Operation::AdoptDisk { disk }).await
+        DiskSubcommand::Accept { disk_args, on } => {
+            let operation = Operation::AcceptDisk { disk: disk_args.disk.clone(), node: on.clone() };
+            run_operation(context, operation, disk_args.options()).await
         }
-        VmSubcommand::Disk(DiskSubcommand::Accept { named: disk_args, on }) => {
-            run_disk_operation(context, disk_args, |disk| Operation::AcceptDisk { disk, node: on.clone() }).await
-        }
-        VmSubcommand::Disk(DiskSubcommand::Destroy { named: disk_args, yes, waiting }) => {
+        DiskSubcommand::Destroy { disk_args, yes, wait } => {
+            let disk = &disk_args.disk;
             if !yes && !disk_args.dry_run {
-                confirm_destroy(context, &disk_args.disk).await?;
+                confirm_destroy(context, disk).await?;
             }
-            run_disk_operation(context, disk_args, |disk| Operation::DestroyDisk { disk }).await?;
-            if disk_args.dry_run || waiting.no_wait {
-                Ok(Exit::Ok)
-            } else {
-                wait_until_destroyed(context, &disk_args.disk, waiting).await
+            run_operation(context, Operation::DestroyDisk { disk: disk.clone() }, disk_args.options()).await?;
+            if !disk_args.dry_run
+                && let Some(timeout) = wait.timeout()
+            {
+                wait_until_destroyed(context, disk, timeout).await?;
             }
+            Ok(Exit::Ok)
         }
     }
 }
 
-async fn run_disk_operation(
-    context: &CliContext,
-    disk_args: &DiskArgs,
-    make_operation: impl FnOnce(String) -> Operation,
-) -> Result<Exit, CliError> {
-    let options = OverrideArgs { reason: String::new(), until: None, dry_run: disk_args.dry_run };
-    run_operation(context, make_operation(disk_args.disk.clone()), &options, false, None).await
+impl DiskArgs {
+    fn options(&self) -> OperationOptions<'static> {
+        OperationOptions { dry_run: self.dry_run, ..Default::default() }
+    }
 }
 
-/// Scripts that destroy disks which hafen has made go on working without `--yes`.
+/// On a terminal, asks the operator to type the name of the disk. Without one, only an adopted disk needs `--yes`, so
+/// that existing scripts keep working.
 async fn confirm_destroy(context: &CliContext, name: &str) -> Result<(), CliError> {
     let status: StatusView = context.client()?.get("/v1/status", &[]).await?;
     // The daemon refuses any other disk, and says why.
@@ -146,12 +150,13 @@ async fn confirm_destroy(context: &CliContext, name: &str) -> Result<(), CliErro
     Ok(())
 }
 
-async fn wait_until_destroyed(context: &CliContext, name: &str, wait_options: &WaitOptions) -> Result<Exit, CliError> {
-    let (client, deadline) = (context.client()?, Instant::now() + wait_options.timeout);
+async fn wait_until_destroyed(context: &CliContext, name: &str, timeout: Duration) -> Result<(), CliError> {
+    let client = context.client()?;
+    let deadline = Instant::now() + timeout;
     loop {
         let status: StatusView = client.get("/v1/status", &[]).await?;
         let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.size_mib.is_some()) else {
-            return Ok(Exit::Ok);
+            return Ok(());
         };
         if disk.destroying.is_empty() {
             return Err(CliError::new(CliErrorKind::Failed, format!("{name} is in use, and is not destroyed"))
@@ -165,6 +170,7 @@ async fn wait_until_destroyed(context: &CliContext, name: &str, wait_options: &W
     }
 }
 
+/// Prints the guests and disks as JSON, or as the text that `format_text` makes of them.
 async fn print_list(
     context: &CliContext,
     format: &OutputFormatArgs,
@@ -172,56 +178,47 @@ async fn print_list(
 ) -> Result<Exit, CliError> {
     let StatusView { guests, disks, .. } = context.client()?.get("/v1/status", &[]).await?;
     let view = GuestsView { guests, disks, ..GuestsView::default() };
-    match (format.output, format_text(&view)) {
-        (OutputFormat::Json, _) => term::print_json(&view)?,
-        (OutputFormat::Text, text) if text.is_empty() => {
-            term::print_stderr("there are none; `kind: VirtualMachine` describes one")
+    match format.output {
+        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Text => {
+            let text = format_text(&view);
+            if text.is_empty() {
+                term::print_stderr("there are none; `kind: VirtualMachine` describes one");
+            } else {
+                term::print(&text)?;
+            }
         }
-        (OutputFormat::Text, text) => term::print(&text)?,
     }
     Ok(Exit::Ok)
 }
 
-/// Lines whose columns are aligned, but for the last one.
-fn format_columns(rows: &[Vec<String>]) -> String {
-    let column_width = |column: usize| {
-        rows.iter().filter_map(|row_cells| Some(row_cells.get(column)?.chars().count())).max().unwrap_or(0)
-    };
-    let widths: Vec<usize> = (0..rows.first().map_or(0, Vec::len)).map(column_width).collect();
-    let format_row = |row_cells: &Vec<String>| {
-        row_cells.iter().zip(&widths).map(|(cell, width)| format!("  {cell:width$}")).collect::<String>()
-    };
-    rows.iter().map(|row_cells| format_row(row_cells).trim_end().to_owned() + "\n").collect()
+fn format_guests(view: &GuestsView) -> String {
+    let rows: Vec<Vec<String>> = view.guests.iter().map(|guest| guest_row(guest, &view.disks)).collect();
+    term::format_table(&rows)
 }
 
-fn format_guests(guests: &[GuestView], disks: &[DiskView]) -> String {
-    let guest_row = |guest: &GuestView| {
-        let disk = |name: &String| match disks.iter().find(|disk| disk.name == *name) {
+fn guest_row(guest: &GuestView, disks: &[DiskView]) -> Vec<String> {
+    let mut details = Vec::new();
+    for name in &guest.disks {
+        details.push(match disks.iter().find(|disk| disk.name == *name) {
             Some(disk) => format!("{name}: {}", disk.words()),
             None => name.clone(),
-        };
-        let pending_changes = guest.awaits.iter().map(|change| format!("from its next start on: {change}"));
-        vec![
-            guest.name.clone(),
-            guest.state.clone(),
-            guest.node.clone().unwrap_or_else(|| "-".into()),
-            format!("{} CPU", guest.cpus),
-            SizeMib(guest.memory_mib).to_string(),
-            guest.disks.iter().map(disk).chain(pending_changes).collect::<Vec<_>>().join("  "),
-        ]
-    };
-    format_columns(&guests.iter().map(guest_row).collect::<Vec<_>>())
+        });
+    }
+    if let Some(changes) = &guest.awaits {
+        details.push(format!("from its next start on: {changes}"));
+    }
+    vec![
+        guest.name.clone(),
+        guest.state.clone(),
+        guest.node.clone().unwrap_or_else(|| "-".into()),
+        format!("{} CPU", guest.cpus),
+        SizeMib(guest.memory_mib).to_string(),
+        details.join("  "),
+    ]
 }
 
-fn format_disks(disks: &[DiskView]) -> String {
-    format_columns(&disks.iter().map(|disk| vec![disk.name.clone(), disk.words()]).collect::<Vec<_>>())
-}
-
-/// For `hafen status`: disks that are being filled, and changes that wait.
-pub fn status_notes(status: &StatusView) -> impl Iterator<Item = String> {
-    let filling_notes =
-        status.disks.iter().filter(|disk| disk.filled.is_some()).map(|disk| format!("{}: {}", disk.name, disk.words()));
-    let pending_change_note =
-        |guest: &GuestView| Some(format!("{} gets {} at its next start", guest.name, guest.awaits.as_ref()?));
-    filling_notes.chain(status.guests.iter().filter_map(pending_change_note))
+fn format_disks(view: &GuestsView) -> String {
+    let rows: Vec<Vec<String>> = view.disks.iter().map(|disk| vec![disk.name.clone(), disk.words()]).collect();
+    term::format_table(&rows)
 }

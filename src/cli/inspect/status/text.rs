@@ -1,0 +1,301 @@
+//! Formats a status as text: two lines of summary, and then one table for each section.
+
+use super::short_revision;
+use crate::print::term;
+use hafen_api::types::{
+    AttemptOutcome, FencingView, Health, LinkView, MembershipView, NodeView, OverrideView, ResourceView, StatusView,
+    TrialView, Verdict,
+};
+use std::collections::BTreeMap;
+
+/// The cells of one line of a table.
+type Row = Vec<String>;
+
+/// The complete status as styled text.
+pub fn format_text(status: &StatusView) -> String {
+    let last_fencing = status.fencing.first().map(|attempt| fencing_row(attempt, status.now_ms));
+    let sections: [(&str, Vec<Row>); 10] = [
+        ("nodes", status.nodes.iter().map(|node| node_row(node, status)).collect()),
+        ("resources", status.resources.iter().map(|row| resource_row(row, status)).collect()),
+        ("last fencing", Vec::from_iter(last_fencing)),
+        ("fencing levels", fencing_level_rows(status)),
+        ("fencing devices", device_rows(status)),
+        ("guests", guest_rows(status)),
+        ("overrides", status.overrides.iter().map(|override_| override_row(override_, status.now_ms)).collect()),
+        ("alarms", alarm_rows(status)),
+        ("webhooks", Vec::from_iter(webhook_row(status))),
+        ("also wrong", other_problem_rows(status)),
+    ];
+    let mut text = summary_line(status) + &target_line(status);
+    for (title, rows) in sections {
+        if !rows.is_empty() {
+            text += &format!("\n{}\n{}", term::bold(title), term::format_table(&rows));
+        }
+    }
+    text
+}
+
+fn summary_line(status: &StatusView) -> String {
+    let cluster = status.cluster.as_ref().map(|name| format!("{name}: ")).unwrap_or_default();
+    let line = match status.health {
+        Health::Healthy => term::style_success(&status.summary),
+        Health::Converging | Health::Unconfigured => term::style_progress(&status.summary),
+        Health::Degraded => term::style_warning(&status.summary),
+        Health::NoQuorum => term::style_error(&status.summary),
+    };
+    format!("{cluster}{line}\n")
+}
+
+/// The target, and the node from whose point of view the status is.
+fn target_line(status: &StatusView) -> String {
+    let mut viewpoint = format!("as {} sees it, leader {}", status.node, status.leader.as_deref().unwrap_or("none"));
+    if status.generation > 0 {
+        viewpoint += &format!(", generation {}", status.generation);
+    }
+    let Some(target) = &status.target else { return format!("{}\n", term::dim(&viewpoint)) };
+    let mut parts = vec![format!("target {} from {}", short_revision(&target.revision), target.by)];
+    if let Some(signature) = &target.signature {
+        parts.push(signature.words());
+    }
+    parts.push(format!("accepted {} ago", term::format_age(status.now_ms, target.accepted_ms)));
+    parts.extend(describe_trial(status));
+    format!("{}; {}\n", parts.join(", "), term::dim(&viewpoint))
+}
+
+/// How long the target is still on trial, or how its trial ended. None if it needs no confirmation.
+fn describe_trial(status: &StatusView) -> Option<String> {
+    let rollout = &status.rollout;
+    match rollout.trial {
+        TrialView::Off => None,
+        TrialView::On | TrialView::Returned => {
+            let remaining = term::format_age(rollout.until_ms?, status.now_ms);
+            let confirmation = if rollout.needs_operator() { "`hafen confirm`" } else { "confirmed when healthy" };
+            Some(format!("on trial for another {remaining} ({confirmation})"))
+        }
+        TrialView::Passed => Some("confirmed".to_owned()),
+        TrialView::Failed => Some("not confirmed in time".to_owned()),
+    }
+}
+
+fn node_row(node: &NodeView, status: &StatusView) -> Row {
+    let membership_name = format!("{:?}", node.membership);
+    let mut notes = Vec::new();
+    if node.leader {
+        notes.push("leader".to_owned());
+    }
+    let membership = match (node.membership, node.last_known_ms) {
+        (MembershipView::Online | MembershipView::Joining, Some(last_known_ms)) => {
+            notes.push(format!("{membership_name} as of {} ago", term::format_age(status.now_ms, last_known_ms)));
+            term::style_warning("not heard")
+        }
+        (MembershipView::Online, None) => term::style_success(&membership_name),
+        (MembershipView::Joining, None) => term::style_progress(&membership_name),
+        (MembershipView::Suspect | MembershipView::Fenced, _) => term::style_error(&membership_name),
+        (MembershipView::Absent | MembershipView::Left, _) => term::style_warning(&membership_name),
+    };
+    notes.extend(node.notes.iter().cloned());
+    let links: Vec<String> = node.links.iter().map(describe_link).collect();
+    vec![
+        node.name.clone(),
+        node.role.map_or_else(|| "-".to_owned(), |role| format!("{role:?}")),
+        membership,
+        node.since_ms.map(|since_ms| term::format_age(status.now_ms, since_ms)).unwrap_or_default(),
+        links.join(", "),
+        notes.join(", "),
+    ]
+}
+
+fn describe_link(link: &LinkView) -> String {
+    if link.up {
+        return format!("{} up", link.address);
+    }
+    term::style_error(&match link.last_heard_ms {
+        Some(silence_ms) => format!("{} down for {}", link.address, term::format_age(silence_ms, 0)),
+        None => format!("{} never up", link.address),
+    })
+}
+
+/// The word for a verdict, coloured.
+pub fn verdict_label(verdict: Verdict) -> String {
+    match verdict {
+        Verdict::Keep => term::style_success("ok"),
+        Verdict::Act => term::style_progress("acting"),
+        Verdict::Wait => term::style_warning("waiting"),
+        Verdict::Blocked => term::style_error("BLOCKED"),
+    }
+}
+
+fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
+    let is_stale = row.last_known_ms.is_some();
+    let age = match row.since_ms {
+        Some(since_ms) if row.phase.is_some() && !is_stale => term::format_age(status.now_ms, since_ms),
+        _ => String::new(),
+    };
+    let verdict =
+        if is_stale && row.is_settled() { term::style_warning("unknown") } else { verdict_label(row.verdict.verdict) };
+    vec![
+        row.instance.clone(),
+        row.node.clone().unwrap_or_else(|| "-".to_owned()),
+        describe_phase(row, status),
+        age,
+        verdict,
+        resource_remarks(row),
+    ]
+}
+
+/// The phase of an instance, or its role if it is running.
+fn describe_phase(row: &ResourceView, status: &StatusView) -> String {
+    let Some(phase) = &row.phase else { return "-".to_owned() };
+    // A silent node may still run the resource, so do not claim that it runs or that it does not.
+    if let Some(last_known_ms) = row.last_known_ms {
+        return format!("may run, as of {} ago", term::format_age(status.now_ms, last_known_ms));
+    }
+    if is_on_suspect_node(row, status) {
+        return "may run".to_owned();
+    }
+    match row.role {
+        Some(role) if row.is_running() => role.to_string(),
+        _ => phase.clone(),
+    }
+}
+
+/// The answering node does not count even if it is suspect, because it knows what it runs.
+fn is_on_suspect_node(row: &ResourceView, status: &StatusView) -> bool {
+    status.nodes.iter().any(|node| {
+        node.membership == MembershipView::Suspect && node.name != status.node && row.is_active_on(&node.name)
+    })
+}
+
+/// The reason for the verdict and the failures of an instance. Empty if there is nothing unusual.
+fn resource_remarks(row: &ResourceView) -> String {
+    let mut remarks = Vec::new();
+    // An instance that an operator stopped is settled too, but its reason says who did that and until when.
+    let is_unremarkable = row.verdict.is_as_desired() || (row.is_settled() && row.phase.is_some());
+    if !is_unremarkable && !row.verdict.reason.is_empty() {
+        remarks.push(row.verdict.reason.clone());
+    }
+    if row.fail_count > 0 {
+        remarks.push(format!("failed {} times: {}", row.fail_count, row.last_failure.as_deref().unwrap_or("unknown")));
+    }
+    remarks.join("; ")
+}
+
+fn fencing_row(attempt: &FencingView, now_ms: u64) -> Row {
+    let outcome = match attempt.outcome {
+        AttemptOutcome::Open => term::style_progress("going on"),
+        AttemptOutcome::Off => term::style_success("proven off"),
+        AttemptOutcome::Failed => term::style_error("failed"),
+        AttemptOutcome::Unknown => term::style_error("outcome unknown"),
+    };
+    let age = term::format_age(now_ms, attempt.ended_ms.unwrap_or(attempt.started_ms));
+    let detail = format!("level {} ({}) by {}", attempt.level, attempt.devices.join(", "), attempt.executor);
+    let error = attempt.error.as_ref().map(|error| format!(": {error}")).unwrap_or_default();
+    vec![attempt.node.clone(), format!("{outcome}{error}"), format!("{age} ago"), detail, attempt.reason.clone()]
+}
+
+/// One row for the fencing levels that were never tested. The other levels are grouped by who vouches for them, each
+/// with the age of that statement.
+fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
+    let mut untested = Vec::new();
+    let mut trusted: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    for node in &status.nodes {
+        for level in &node.fencing {
+            let name = format!("{} level {}", node.name, level.level);
+            let Some(trust) = &level.trust else {
+                untested.push(name);
+                continue;
+            };
+            let age = term::format_age(status.now_ms, trust.at_ms);
+            trusted.entry(attribution(&trust.by, &trust.reason)).or_default().push(format!("{name} {age} ago"));
+        }
+    }
+    let mut rows = Vec::new();
+    if !untested.is_empty() {
+        rows.push(vec![term::style_warning("never tested"), String::new(), untested.join(", ")]);
+    }
+    for (attribution, levels) in trusted {
+        rows.push(vec![term::style_success("trusted"), attribution, levels.join(", ")]);
+    }
+    rows
+}
+
+/// Who did something, and why if they gave a reason: `by ann: new disk`.
+fn attribution(by: &str, reason: &str) -> String {
+    if reason.is_empty() { format!("by {by}") } else { format!("by {by}: {reason}") }
+}
+
+/// One row for each failure of a fencing device, and one row for all devices that the answering node can use.
+fn device_rows(status: &StatusView) -> Vec<Row> {
+    let mut rows = Vec::new();
+    let mut usable = Vec::new();
+    for device in &status.devices {
+        for fault in &device.failing {
+            rows.push(vec![
+                term::style_error("FAILS"),
+                format!("{} on {}", device.name, fault.node),
+                format!("for {}", term::format_age(status.now_ms, fault.since_ms)),
+                fault.why.clone(),
+            ]);
+        }
+        if let Some(checked_ms) = device.checked_ms
+            && device.failing.iter().all(|fault| fault.node != status.node)
+        {
+            usable.push(format!("{} {} ago", device.name, term::format_age(status.now_ms, checked_ms)));
+        }
+    }
+    if !usable.is_empty() {
+        rows.push(vec![term::style_success("ok"), format!("checked by {}", status.node), usable.join(", ")]);
+    }
+    rows
+}
+
+/// The disks whose image is being written, and the guests with changes that need a restart.
+fn guest_rows(status: &StatusView) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for disk in status.disks.iter().filter(|disk| disk.filled.is_some()) {
+        rows.push(vec![format!("{}: {}", disk.name, disk.words())]);
+    }
+    for guest in &status.guests {
+        if let Some(changes) = &guest.awaits {
+            rows.push(vec![format!("{} gets {changes} at its next start", guest.name)]);
+        }
+    }
+    rows
+}
+
+fn override_row(override_: &OverrideView, now_ms: u64) -> Row {
+    let expiry = match override_.expires_ms {
+        Some(expires_ms) => format!("ends in {}", term::format_age(expires_ms, now_ms)),
+        None => "until cleared".to_owned(),
+    };
+    vec![
+        term::style_warning(&override_.what),
+        override_.scope.clone(),
+        expiry,
+        attribution(&override_.by, &override_.reason),
+    ]
+}
+
+/// The alarms that still need attention.
+fn alarm_rows(status: &StatusView) -> Vec<Row> {
+    let mut rows = Vec::new();
+    for alarm in status.alarms.iter().filter(|alarm| alarm.over.is_none()) {
+        rows.push(vec![format!("{} ago", term::format_age(status.now_ms, alarm.at_ms)), alarm.text.clone()]);
+    }
+    rows
+}
+
+/// Shows only refused webhooks, because accepted ones need no attention.
+fn webhook_row(status: &StatusView) -> Option<Row> {
+    let webhook = status.webhook.as_ref()?;
+    let last_refusal = webhook.last_refusal.as_ref()?;
+    let count = format!("{} of {} to {}", webhook.refused, webhook.refused + webhook.accepted, status.node);
+    let age = format!("the last {} ago", term::format_age(status.now_ms, last_refusal.at_ms));
+    Some(vec![term::style_warning("refused"), count, age, last_refusal.why.clone()])
+}
+
+/// The problems that the summary does not name. That of a degraded cluster names the first one.
+fn other_problem_rows(status: &StatusView) -> Vec<Row> {
+    let in_summary = if status.health == Health::Degraded { 1 } else { 0 };
+    status.problems.iter().skip(in_summary).map(|problem| vec![problem.clone()]).collect()
+}

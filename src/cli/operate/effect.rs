@@ -1,0 +1,209 @@
+//! Polls the status until an operation has taken effect.
+//!
+//! Prints progress on stderr, one line for each change. Ctrl-C ends the waiting, not the operation.
+
+use crate::error::{CliError, CliErrorKind};
+use crate::print::term;
+use hafen_api::Client;
+use hafen_api::types::{EventsView, Operation, OperationView, Progress, StatusView, WaitFor, compat};
+use hafen_state::{EventKind, OverrideKind, OverrideScope};
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+/// How often to ask for the status. This is cheap: the daemon answers from memory over a local socket.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// If a service has no node for this long, waiting longer does not help. A shorter time may come from an old verdict.
+const UNPLACED_GRACE: Duration = Duration::from_secs(5);
+
+/// Waits until a status shows that a condition holds.
+pub struct EffectWaiter<'a> {
+    client: &'a Client,
+    condition: &'a WaitFor,
+    /// Statuses are ignored until the node has applied the log up to this index.
+    index: u64,
+    pending_move: Option<PendingMove<'a>>,
+}
+
+impl<'a> EffectWaiter<'a> {
+    pub fn new(client: &'a Client, condition: &'a WaitFor) -> Self {
+        Self { client, condition, index: 0, pending_move: None }
+    }
+
+    /// Waits for the effect of the operation that got this response.
+    pub fn for_response(client: &'a Client, response: &'a OperationView) -> Self {
+        Self::new(client, &response.wait_for).since_index(response.index.unwrap_or(0))
+    }
+
+    /// Ignores statuses from before this entry of the log.
+    pub fn since_index(self, index: u64) -> Self {
+        Self { index, ..self }
+    }
+
+    /// If the operation is a move, fails as soon as the cluster has given it up.
+    pub fn watch_move(self, operation: &'a Operation) -> Self {
+        Self { pending_move: PendingMove::of(operation), ..self }
+    }
+
+    /// Returns when the condition holds. Fails if it cannot be reached without an operator, or after `timeout`.
+    pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
+        let deadline = Instant::now() + timeout;
+        let mut printer = ProgressPrinter::default();
+        let mut unplaced_timer = GraceTimer::new(UNPLACED_GRACE);
+        loop {
+            let status: StatusView = self.client.get("/v1/status", &[]).await?;
+            let pending = match self.progress(&status).await? {
+                Progress::Reached => return Ok(()),
+                Progress::Stuck(reason) => {
+                    return Err(CliError::new(CliErrorKind::Failed, reason).hint("`hafen status` shows all of it"));
+                }
+                Progress::Missing(pending) => pending,
+            };
+            printer.print(&pending);
+            let unplaced_reason = self.condition.without_node(&status);
+            if unplaced_timer.has_expired(unplaced_reason.is_some())
+                && let Some(reason) = unplaced_reason
+            {
+                let error = CliError::new(CliErrorKind::NotPlaced, reason);
+                return Err(error.hint("it starts by itself as soon as a node may run it"));
+            }
+            if Instant::now() >= deadline {
+                return Err(timeout_error(timeout, &pending));
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Evaluates one status. Fails if it shows that the move has failed.
+    async fn progress(&self, status: &StatusView) -> Result<Progress, CliError> {
+        if status.index < self.index {
+            return Ok(Progress::Missing("this node has not applied it yet".to_owned()));
+        }
+        let progress = self.condition.progress(status);
+        // Report a failed move only after all of its instances run again.
+        if progress != Progress::Reached
+            && let Some(pending_move) = &self.pending_move
+            && pending_move.has_ended(status)
+            && self.condition.missed_by(status)
+        {
+            let events: EventsView = self.client.get("/v1/events", &[("after", self.index.to_string())]).await?;
+            return Err(pending_move.failure_error(self.condition, status, &events));
+        }
+        Ok(progress)
+    }
+}
+
+/// The error for an operation that is still under way. `pending` says what is missing.
+pub fn timeout_error(timeout: Duration, pending: &str) -> CliError {
+    let timeout_text = hafen_model::duration::format(timeout);
+    CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending}"))
+        .hint("it goes on by itself; `hafen status -w` shows how far it is")
+}
+
+/// Prints messages about progress on stderr, and skips repetitions.
+#[derive(Default)]
+pub struct ProgressPrinter {
+    last_message: String,
+}
+
+impl ProgressPrinter {
+    pub fn print(&mut self, message: &str) {
+        if message != self.last_message {
+            term::print_stderr(&term::dim(message));
+            message.clone_into(&mut self.last_message);
+        }
+    }
+}
+
+/// Measures for how long a polled condition has held without a break.
+pub struct GraceTimer {
+    grace: Duration,
+    since: Option<Instant>,
+}
+
+impl GraceTimer {
+    pub fn new(grace: Duration) -> Self {
+        Self { grace, since: None }
+    }
+
+    /// Records whether the condition holds now, and returns whether it has held for the whole grace period.
+    pub fn has_expired(&mut self, holds: bool) -> bool {
+        if !holds {
+            self.since = None;
+            return false;
+        }
+        self.since.get_or_insert_with(Instant::now).elapsed() >= self.grace
+    }
+}
+
+/// The override that a move creates. The cluster removes it when the move is done or has failed.
+struct PendingMove<'a> {
+    resource: &'a str,
+    kind: OverrideKind,
+}
+
+impl<'a> PendingMove<'a> {
+    /// None if the operation is neither a move nor a ban.
+    fn of(operation: &'a Operation) -> Option<Self> {
+        match operation {
+            Operation::Move { resource, to } => {
+                Some(Self { resource, kind: OverrideKind::Move { to: to.as_str().into() } })
+            }
+            Operation::Ban { resource, node } => {
+                Some(Self { resource, kind: OverrideKind::Ban { node: node.as_str().into() } })
+            }
+            _ => None,
+        }
+    }
+
+    fn has_ended(&self, status: &StatusView) -> bool {
+        let scope = OverrideScope::Resource(self.resource.into());
+        !status.overrides.iter().any(|override_| override_.has_scope(&scope) && override_.has_kind(&self.kind))
+    }
+
+    /// The error for a move that failed: why, and where the resource runs instead.
+    fn failure_error(&self, condition: &WaitFor, status: &StatusView, events: &EventsView) -> CliError {
+        let resource = self.resource;
+        let (WaitFor::RunsOn { instances, .. }
+        | WaitFor::PromotedOn { instances, .. }
+        | WaitFor::GoneFrom { instances, .. }) = condition
+        else {
+            let message = format!("{resource}: {} was withdrawn", compat::override_label(&self.kind));
+            return CliError::new(CliErrorKind::Failed, message);
+        };
+        let failure = events.events.iter().find(|event| {
+            event.kind == EventKind::Failed && event.instance.as_ref().is_some_and(|name| instances.contains(name))
+        });
+        let reason = match failure {
+            Some(event) => event.text.trim_end_matches([':', ' ']),
+            None => "it was withdrawn",
+        };
+        let message = format!("{resource} was not moved: {reason}; {}", describe_location(status, instances));
+        CliError::new(CliErrorKind::Failed, message).hint(format!("`hafen why {resource}` shows where it may run"))
+    }
+}
+
+/// Says on which nodes the instances of a resource run.
+fn describe_location(status: &StatusView, instances: &[String]) -> String {
+    let running_rows = status.resources.iter().filter(|row| instances.contains(&row.instance) && row.is_running());
+    let nodes: BTreeSet<&str> = running_rows.filter_map(|row| row.node.as_deref()).collect();
+    if nodes.is_empty() {
+        return "it does not run now".to_owned();
+    }
+    format!("it runs on {}", Vec::from_iter(nodes).join(", "))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inspect::status::tests::healthy_status;
+
+    #[test]
+    fn a_start_does_not_wait_for_a_service_that_another_stop_keeps_down() {
+        let mut status = healthy_status();
+        let row = &mut status.resources[0];
+        (row.phase, row.verdict.reason) = (None, "needs ip, which ann stopped".into());
+        let started = WaitFor::Started { instances: vec!["db".into()] };
+        assert_eq!(started.without_node(&status).as_deref(), Some("db has no node: needs ip, which ann stopped"));
+        assert_eq!(started.without_node(&healthy_status()), None);
+    }
+}
