@@ -15,8 +15,8 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// The environment variable that marks a call as a request for completions. Its value is the name of the shell.
 const COMPLETE_VARIABLE: &str = "HAFEN_COMPLETE";
 
-/// zsh autoloads the script from its `fpath` at the first completion. Without this call, the first Tab would only define
-/// the function, and complete nothing.
+/// zsh autoloads the script from its `fpath` at the first completion. Without this call, the first Tab would only
+/// define the function, and complete nothing.
 const ZSH_AUTOLOAD_CALL: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
 
 /// Print a shell's completion script

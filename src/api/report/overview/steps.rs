@@ -70,7 +70,8 @@ impl StepAdviser<'_> {
         let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
         let retry = self.step(cleanup, "If you have mended the cause on the node: ");
         let edit = self.edit_step(resource);
-        // A retry that is under way also starts the resource, so a plan alone does not show that the commit is to blame.
+        // A retry that is under way also starts the resource, so a plan alone does not show that the commit is to
+        // blame.
         if self.changed_since_last_good(resource)
             && let Some(rollback) = self.step_that_starts(Operation::Rollback, resource)
         {

@@ -45,7 +45,7 @@ pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
     })
 }
 
-/// The file that holds a template. The name of an inline template is that of its manifest, followed by `#` and a suffix.
+/// The file that holds a template. An inline template is named after its manifest, followed by `#` and a suffix.
 fn template_file(template: &str) -> &str {
     template.rsplit_once('#').map_or(template, |(manifest, _)| manifest)
 }

@@ -13,6 +13,7 @@ use tokio::sync::mpsc;
 
 /// Ctrl-], as in telnet and virsh.
 const ESCAPE_KEY: u8 = 0x1d;
+const DISCONNECTED_MESSAGE: &str = "the connection has ended; `hafen vm list` shows where the guest is";
 
 /// Open the serial line of a guest, on whichever node it runs
 ///
@@ -71,7 +72,7 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
     let closing_message = tokio::select! {
         // The empty message only moves the cursor to a new line.
         result = forward_input(args, &client, &id) => result.map(|()| ""),
-        result = forward_output => result.map(|()| "the connection has ended; `hafen vm list` shows where the guest is"),
+        result = forward_output => result.map(|()| DISCONNECTED_MESSAGE),
     };
     drop(raw_terminal);
     term::print_stderr(closing_message?);
