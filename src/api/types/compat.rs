@@ -3,9 +3,7 @@
 //! The command line may talk to an older daemon, and these fields have no typed counterpart in its documents. So their
 //! wording never changes, and only this module writes and parses them. Everything else uses the accessors here.
 
-use super::{
-    CheckView, GuestView, LossAnswer, OverrideView, ResourceView, RolloutView, StatusView, Verdict, VerdictView,
-};
+use super::{GuestView, LossAnswer, OverrideView, ResourceView, RolloutView, StatusView, Verdict, VerdictView};
 use hafen_model::ConfirmedBy;
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 pub use hafen_whatif::ClusterComponent;
@@ -205,13 +203,6 @@ impl LossAnswer {
     /// The part of the cluster that is lost.
     pub fn component(&self) -> Option<ClusterComponent> {
         parse_component(&self.part)
-    }
-}
-
-impl CheckView {
-    /// Whether the refusal says that this option of `git push -o` would lift it.
-    pub fn refusal_suggests_option(&self, option: &str) -> bool {
-        self.refusal.as_ref().is_some_and(|refusal| refusal.contains(&format!("-o {option}")))
     }
 }
 
