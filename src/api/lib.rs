@@ -4,7 +4,7 @@
 //! ([`operate`]), how the state is presented to people ([`report`]), and what requests and responses contain
 //! ([`types`]). It also has the client that the command line uses ([`client`]).
 //!
-//! Imports go one way: `transport` uses `report`, `report` uses `operate`, and all of them use `types`.
+//! Imports go one way: `transport` uses `report` and `operate`, which do not use each other. All use `types`.
 //!
 //! Input → output: a [`Backend`] (the daemon) → an axum router, served on the local socket and on the cluster's port.
 //!
@@ -14,6 +14,7 @@
 //! Deliberately absent: decisions (`plan`), TLS and identity (`net`), the routes between nodes (the daemon adds them).
 
 pub mod client;
+mod clock;
 mod compat;
 pub mod error;
 mod format;

@@ -16,11 +16,10 @@ mod overrides;
 pub(crate) mod preflight;
 pub(crate) mod replicas;
 mod target;
-mod time;
 
+pub use crate::clock::{advance_agreed_time, agreed_now, convert_to_agreed_time};
 pub use names::resolve_resource;
 pub(crate) use names::stopped_by_manifest;
-pub use time::{advance_agreed_time, agreed_now, convert_to_agreed_time};
 
 use crate::error::ApiError;
 use crate::types::{OperateRequest, Operation, WaitFor};

@@ -3,7 +3,7 @@
 use super::PreparedOperation;
 use super::names::{instances_of, primitives, resolve_node, resolve_resource, stopped_by_manifest, target_spec};
 use crate::error::{ApiError, ErrorCode};
-use crate::format::override_label;
+use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId};
 use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, State};

@@ -1,4 +1,4 @@
-//! Operations on replicated services (`hafen promote`, `hafen rejoin`), and the conditions that call for them. Pure.
+//! Operations on replicated services: `hafen promote` and `hafen rejoin`. Pure.
 
 use super::{PreparedOperation, resolve_node, resolve_resource, state_after};
 use crate::error::{ApiError, ErrorCode};
@@ -6,10 +6,7 @@ use crate::format::format_timestamp;
 use crate::types::{OperateRequest, WaitFor};
 use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_plan as plan;
-use hafen_state::{Command, PrimaryRecord, State};
-
-/// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
-const CATCH_UP_GRACE_MS: u64 = 15_000;
+use hafen_state::{Command, State};
 
 /// A name that an operator gave, with the replicated resources behind it.
 pub(super) struct ReplicaSelection<'a> {
@@ -124,63 +121,4 @@ fn describe_write_loss(state: &State, resource: &ResourceId, node: &NodeId) -> S
         Some(until_ms) => format!("writes to {resource} since {} may be lost", format_timestamp(*until_ms)),
         None => format!("{node} is not known to have been in sync, so any write to {resource} may be lost"),
     }
-}
-
-/// What is wrong with the replicas of each resource. `now_ms`: the present agreed time.
-pub(crate) fn replica_conditions(state: &State, now_ms: u64) -> Vec<String> {
-    let mut conditions = Vec::new();
-    let Some(spec) = state.spec() else { return conditions };
-    for (resource, primary) in state.primaries.iter().filter(|(resource, _)| spec.files.has_promote_if(resource)) {
-        let file_set = spec.files.of_resource(resource);
-        for node in &primary.diverged {
-            if !file_set.is_some_and(|file_set| file_set.eligible_nodes.contains_key(node)) {
-                continue;
-            }
-            conditions.push(format!(
-                "{resource} on {node} may have writes that the primary lacks, and stays stopped; save them, then drop \
-                 them with `hafen rejoin {resource} --on {node}`"
-            ));
-        }
-        let is_catching_up = state.claims_of(resource).any(|(_, claim)| now_ms < claim.since_ms + CATCH_UP_GRACE_MS);
-        match state.serving_primary(resource) {
-            Some(_) if is_catching_up => {}
-            Some((key, _)) => conditions.extend(takeover_conditions(state, spec, resource, &key.node)),
-            None => conditions.extend(no_primary_condition(state, spec, resource, primary)),
-        }
-    }
-    conditions
-}
-
-/// Names each running replica that could not take over from the primary, or says that no replica runs.
-fn takeover_conditions(state: &State, spec: &Spec, resource: &ResourceId, primary: &NodeId) -> Vec<String> {
-    let others = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
-    let others: Vec<&NodeId> = others.map(|(key, _)| &key.node).collect();
-    let wants_replicas = state.limits(resource).is_some_and(|limits| limits.total > 1);
-    if others.is_empty() && wants_replicas {
-        return vec![format!("no replica of {resource} runs that could take over from {primary}")];
-    }
-    let mut conditions = Vec::new();
-    for node in others {
-        if let Some(reason) = state.behind_reason(spec, resource, node) {
-            conditions.push(format!("{resource} on {node} could not be promoted: {reason}"));
-        }
-    }
-    conditions
-}
-
-/// Explains how to get a primary if no online node is known to have all data.
-fn no_primary_condition(state: &State, spec: &Spec, resource: &ResourceId, primary: &PrimaryRecord) -> Option<String> {
-    let eligible_nodes = spec.files.of_resource(resource)?.eligible_nodes.keys().filter(|node| state.is_online(node));
-    if eligible_nodes.clone().any(|node| state.behind_reason(spec, resource, node).is_none()) {
-        return None;
-    }
-    let most_current_node = eligible_nodes.max_by_key(|node| primary.current_until_ms.get(*node))?;
-    let newest_data_text = match primary.node.as_ref().or(primary.in_sync.first()) {
-        Some(node) => format!("the newest data is on {node}"),
-        None => "it is not known which node has the newest data".to_owned(),
-    };
-    Some(format!(
-        "{resource} is not promoted: {newest_data_text}; `hafen promote {resource} --on {most_current_node} --accept-loss --dry-run` shows \
-         what would be lost"
-    ))
 }

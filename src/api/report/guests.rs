@@ -2,48 +2,16 @@
 
 use crate::types::{DiskView, GuestState, GuestView};
 use crate::{ApiError, ErrorCode};
-use axum::body::Body;
-use axum::response::{IntoResponse, Response};
 use hafen_model::spec::guest::DiskLocation;
-use hafen_model::text::suggest;
 use hafen_model::{DiskId, NodeId, ResourceId, Spec};
 use hafen_state::{Claim, DiskRecord, Phase, State};
-
-/// The response header with the id of an open console.
-pub const CONSOLE_HEADER: &str = "hafen-console";
-
-/// An open console: its id, to which input is sent, and its output.
-pub struct OpenConsole {
-    pub id: String,
-    pub output: Body,
-}
-
-impl IntoResponse for OpenConsole {
-    fn into_response(self) -> Response {
-        let headers = [(CONSOLE_HEADER, self.id), ("content-type", "application/octet-stream".to_owned())];
-        (axum::Extension(hafen_net::EndlessResponse), headers, self.output).into_response()
-    }
-}
-
-/// The error for an unknown name. Its hint is a similar name, or else the command that lists all names.
-pub(crate) fn not_found_error<'a>(
-    kind: &str,
-    name: &str,
-    known_names: impl IntoIterator<Item = &'a str>,
-    list_command: &str,
-) -> ApiError {
-    let hint = match suggest::closest_match(name, known_names) {
-        Some(nearest) => format!("did you mean `{nearest}`?"),
-        None => format!("`{list_command}` lists them"),
-    };
-    ApiError::new(ErrorCode::NoSuchObject, format!("there is no {kind} `{name}`")).hint(hint)
-}
 
 /// The node on which a guest runs.
 pub fn host_of(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
     if state.effective_guest(name).is_none() {
         let known_names = state.spec().into_iter().flat_map(|spec| spec.guests.all.keys()).map(ResourceId::as_str);
-        return Err(not_found_error("guest", name.as_str(), known_names, "hafen vm list"));
+        let error = ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`"));
+        return Err(error.suggest_name(name.as_str(), known_names, "hafen vm list"));
     }
     for (key, claim) in state.claims_of(name) {
         // During a live migration both nodes have a claim, but only one of them runs the guest.

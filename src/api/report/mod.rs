@@ -2,7 +2,6 @@
 //!
 //! This module builds on `types`, and imports neither `operate` nor `transport`.
 
-pub(crate) mod clock;
 pub mod guests;
 pub mod history;
 pub mod overview;

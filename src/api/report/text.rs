@@ -38,12 +38,6 @@ pub fn names_with_verb(
     Some(format!("{} {verb}", join_names(&shown_names)))
 }
 
-/// A wall time in UTC, as in RFC 3339.
-pub(crate) fn format_timestamp(ms: u64) -> String {
-    let time = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    time.unwrap_or(jiff::Timestamp::MAX).strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
 /// A duration that is rounded up to seconds, minutes or hours.
 pub fn format_duration(ms: u64) -> String {
     match ms.div_ceil(1_000).max(1) {

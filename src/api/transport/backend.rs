@@ -12,8 +12,8 @@ use super::events::EventStore;
 use super::secrets::SecretError;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
-use crate::report::guests::OpenConsole;
 use crate::report::status::LocalKnowledge;
+use crate::transport::guest_console::OpenConsole;
 use crate::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EditView, EventWhyView, FenceCheckRequest, FenceCheckView,
     FenceRequest, FenceView, HistoryView, LineCommit, LinkView, OutputView, PlanView, PushRequest, PushView, ShimCall,

@@ -5,6 +5,7 @@
 use super::backend::{ClusterBackend, StatusBackend};
 use super::routes::status_of;
 use crate::ApiError;
+use crate::operate;
 use crate::report::overview::{self, losses::LossCache};
 use crate::report::text::resource_of;
 use crate::types::{LossesView, OverviewView, StatusView};
@@ -80,7 +81,8 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
     let status = status_of(backend);
-    let mut overview = overview::overview(&state, &status);
+    let mut overview =
+        overview::overview(&state, &status, &|request| Some(operate::prepare(&state, request, "").ok()?.commands));
     // The state has only the time of the last failed retry. The history knows when the outage began.
     for problem in overview.problems.iter_mut().take(MAX_DATED_PROBLEMS) {
         if let Some(instance) = &problem.instance

@@ -4,6 +4,7 @@ pub mod access;
 pub mod backend;
 pub mod cache;
 pub mod events;
+pub mod guest_console;
 pub(crate) mod routes;
 pub mod secrets;
 pub mod sessions;

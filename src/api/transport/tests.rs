@@ -216,7 +216,7 @@ impl GuestBackend for FakeBackend {
         _: ResourceId,
         _: GuestConsoleKind,
         _: Caller,
-    ) -> Result<crate::report::guests::OpenConsole, ApiError> {
+    ) -> Result<crate::transport::guest_console::OpenConsole, ApiError> {
         unsupported()
     }
     async fn send_keys(&self, _: String, _: axum::body::Bytes) -> Result<(), ApiError> {

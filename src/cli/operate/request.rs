@@ -100,7 +100,7 @@ pub async fn run_operation(
         force: options.force,
     };
     if let Some(until) = options.until {
-        request.expires_ms = Some(term::parse_until(until, &jiff::Zoned::now()).map_err(CliError::usage)?);
+        request.expires_ms = Some(term::parse_until(until, &jiff::Zoned::now())?);
         // A duration is also sent as such, so that the expiry does not depend on the clock of this machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);
     }

@@ -14,7 +14,9 @@ use hafen_api::report::history::History;
 use hafen_api::report::overview::operation_to_end;
 use hafen_api::report::text::{format_estimate, resource_of};
 use hafen_api::transport::cache::CachedStatus;
-use hafen_api::types::{Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView};
+use hafen_api::types::{
+    ClusterComponent, Health, LossesView, MapRow, MembershipView, Operation, OverviewView, ProblemView, TrialView,
+};
 use hafen_model::OverrideId;
 use hafen_state::Event;
 use maud::{Markup, html};
@@ -176,7 +178,7 @@ fn headline(ctx: PageContext<'_>) -> Markup {
                 "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
             }
             (_, Some(first)) => (problem_text(ctx, first, next_step)),
-            (_, None) => { (status.summary.split_once(": ").unwrap_or_default().1) "." @if overview.steps.is_empty() { " Nothing to do." } }
+            (_, None) => { (status.summary_details()) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
     verdict_header(icon, &overview.verdict, html! { p { (explanation) } })
@@ -307,7 +309,8 @@ fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
 
 /// The longest outage of a service after the loss of any one node.
 fn outage_after_node_loss(losses: &LossesView, row: &MapRow) -> Option<String> {
-    let node_losses = || losses.losses.iter().filter(|loss| loss.part.starts_with("node "));
+    let node_losses =
+        || losses.losses.iter().filter(|loss| matches!(loss.component(), Some(ClusterComponent::Node(_))));
     if node_losses().any(|loss| loss.homeless.iter().any(|unplaced| unplaced.resource == row.name)) {
         return Some("never".to_owned());
     }

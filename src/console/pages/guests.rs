@@ -4,7 +4,7 @@ use super::actions::{is_stopped, move_link};
 use super::layout::Page;
 use super::widgets::{PageContext, icon, operation_button, section, verdict_header, with_code_spans};
 use hafen_api::transport::backend::GuestConsoleKind;
-use hafen_api::types::{DiskView, GuestView, Operation};
+use hafen_api::types::{DiskView, GuestState, GuestView, Operation};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{Kind, Spec};
 use maud::{DOCTYPE, Markup, html};
@@ -14,11 +14,11 @@ use std::collections::BTreeSet;
 pub const GUESTS_PATH: &str = "/machines";
 
 fn state_icon(guest: &GuestView) -> &'static str {
-    match guest.state.as_str() {
-        "running" => "run",
-        "failed" => "fail",
-        "stopped" => "held",
-        _ => "start",
+    match guest.parsed_state() {
+        Some(GuestState::Running) => "run",
+        Some(GuestState::Failed) => "fail",
+        Some(GuestState::Stopped) => "held",
+        Some(GuestState::Starting | GuestState::Stopping | GuestState::Moving) | None => "start",
     }
 }
 
@@ -61,7 +61,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
                 }
                 tbody { @for guest in &status.guests { tr {
                     th scope="row" { (icon(state_icon(guest))) " " a href={ (GUESTS_PATH) "/" (guest.name) } { (guest.name) } }
-                    td { (guest.node.as_deref().unwrap_or_default()) @if guest.state != "running" { " " span.soft { (guest.state) } } }
+                    td { (guest.node.as_deref().unwrap_or_default()) @if guest.parsed_state() != Some(GuestState::Running) { " " span.soft { (guest.state) } } }
                     td { (guest.cpus) " CPU, " (SizeMib(guest.memory_mib)) }
                     td {
                         @for (name, disk) in guest_disks(ctx, guest) {
@@ -85,10 +85,10 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let name = &guest.name;
     let map = &ctx.current.overview.map;
-    let title = match (&guest.node, guest.state.as_str()) {
-        (Some(node), "running") => format!("{name} runs on {node}"),
-        (Some(node), "failed") => format!("{name} has failed on {node}"),
-        (Some(node), state) => format!("{name} is {state} on {node}"),
+    let title = match (&guest.node, guest.parsed_state()) {
+        (Some(node), Some(GuestState::Running)) => format!("{name} runs on {node}"),
+        (Some(node), Some(GuestState::Failed)) => format!("{name} has failed on {node}"),
+        (Some(node), _) => format!("{name} is {} on {node}", guest.state),
         (None, _) => format!("{name} does not run"),
     };
     let details = html! {
@@ -129,7 +129,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
 fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let selected_view = ctx.query.show.as_deref();
     let path = format!("{GUESTS_PATH}/{}", guest.name);
-    let console_node = if guest.state == "starting" { None } else { guest.node.as_ref() };
+    let console_node = if guest.parsed_state() == Some(GuestState::Starting) { None } else { guest.node.as_ref() };
     let body = html! {
         @if !ctx.may_act {
             p.soft { "Who has the screen may become root inside, so a session that only reads has none." }

@@ -4,11 +4,17 @@ use super::layout::Page;
 use super::map::{ExtraColumn, ServiceMap};
 use super::widgets::{MAX_ITEMS_SHOWN, PageContext, icon, link, verdict_header, with_code_spans};
 use hafen_api::report::text::format_estimate;
-use hafen_api::types::{EstimateView, LossAnswer, LossesView, MapView};
+use hafen_api::types::compat::parse_component;
+use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView};
 use maud::{Markup, html};
 
-const LOSS_KINDS: [(&str, &str); 4] =
-    [("node ", "a node"), ("rack ", "a rack"), ("link ", "a network"), ("device ", "a fencing device")];
+/// A line in the list of what could be lost.
+struct LossEntry<'a> {
+    part: &'a String,
+    name: String,
+    /// None if the loss has not been simulated yet.
+    loss: Option<&'a LossAnswer>,
+}
 
 /// Shows the loss that the query names, or else the worst one.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
@@ -19,7 +25,10 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
             ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
         };
     };
-    let title = format!("Without {}, {}", loss.part.trim_start_matches("node "), loss.answer);
+    let title = match loss.component() {
+        Some(ClusterComponent::Node(node)) => format!("Without {node}, {}", loss.answer),
+        _ => format!("Without {}, {}", loss.part, loss.answer),
+    };
     let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
     let map_view = map_after_loss(ctx.current.overview.map.clone(), loss);
     let extra_column =
@@ -47,20 +56,36 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     Page { is_incomplete: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
 }
 
-fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
-    let entries =
-        view.losses.iter().map(|loss| (&loss.part, Some(loss))).chain(view.untried.iter().map(|part| (part, None)));
+/// The entries of the list under their headings.
+fn entries_by_heading(view: &LossesView) -> [(&'static str, Vec<LossEntry<'_>>); 4] {
+    let mut nodes = Vec::new();
+    let mut racks = Vec::new();
+    let mut links = Vec::new();
+    let mut devices = Vec::new();
+    let tried = view.losses.iter().map(|loss| (&loss.part, Some(loss)));
+    for (part, loss) in tried.chain(view.untried.iter().map(|part| (part, None))) {
+        match parse_component(part) {
+            Some(ClusterComponent::Node(node)) => nodes.push(LossEntry { part, name: node.to_string(), loss }),
+            Some(ClusterComponent::Rack(rack)) => racks.push(LossEntry { part, name: rack, loss }),
+            Some(ClusterComponent::Link(_)) => links.push(LossEntry { part, name: part.clone(), loss }),
+            Some(ClusterComponent::Device(device)) => devices.push(LossEntry { part, name: device.to_string(), loss }),
+            None => {}
+        }
+    }
+    [("a node", nodes), ("a rack", racks), ("a network", links), ("a fencing device", devices)]
+}
 
+fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
     html! {
         nav.losses aria-label="What could be lost" {
             .head { h2 { "What if you lose…" } small { "longest outage" } }
-            @for (prefix, heading) in LOSS_KINDS.into_iter().filter(|(prefix, _)| entries.clone().any(|(part, _)| part.starts_with(prefix))) {
+            @for (heading, entries) in entries_by_heading(view).into_iter().filter(|(_, entries)| !entries.is_empty()) {
                 div {
                     h3 { (heading) }
                     ul {
-                        @for (part, loss) in entries.clone().filter(|(part, _)| part.starts_with(prefix)) {
+                        @for LossEntry { part, name, loss } in entries {
                             li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == chosen.part).then_some("true")] {
-                                b { @if prefix == "link " { (part) } @else { (part[prefix.len()..]) } }
+                                b { (name) }
                                 span { (result_text(loss)) }
                             } }
                         }

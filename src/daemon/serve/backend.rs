@@ -14,11 +14,11 @@ use crate::DaemonError;
 use crate::shared::{Daemon, lock};
 use axum::Router;
 use hafen_api::operate::{self, fence_check, fencing};
-use hafen_api::report::guests::OpenConsole;
 use hafen_api::report::planned::predict;
 use hafen_api::report::verdicts;
 use hafen_api::transport::cache::ApiCache;
 use hafen_api::transport::events::EventStore;
+use hafen_api::transport::guest_console::OpenConsole;
 use hafen_api::transport::socket;
 use hafen_api::types::{
     CheckRequest, CheckView, DiffView, EditRequest, EventWhyView, FenceCheckRequest, FenceCheckView, FenceRequest,

@@ -3,7 +3,8 @@
 //! [`describe`] has one arm for each kind of problem. `hafen status`, the overview and the console all show the text
 //! that it produces.
 
-use crate::report::text::{format_timestamp, join_names, names_with_verb};
+use crate::format::format_timestamp;
+use crate::report::text::{join_names, names_with_verb};
 use crate::types::compat::{resource_of, without_details};
 use crate::types::{InstanceFailure, NodeLoss, Problem, ProblemKind, ProblemView};
 use hafen_model::compat::{self, Advice};

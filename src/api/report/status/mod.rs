@@ -13,11 +13,9 @@ mod resources;
 mod rollout;
 mod summary;
 
-pub use crate::types::compat::override_label;
-
-use super::clock::agreed_now;
 use super::guests;
 use super::problems::{self, Detector};
+use crate::clock::agreed_now;
 use crate::types::{
     AlarmView, ApiVersion, GroupView, LinkView, OverrideView, SignatureView, StatusKind, StatusView, TargetView,
     VerdictView, compat,
@@ -160,7 +158,7 @@ fn override_views(input: &StatusInput<'_>) -> Vec<OverrideView> {
     for (id, override_) in &input.state.overrides {
         views.push(OverrideView {
             id: id.0,
-            what: override_label(&override_.kind),
+            what: compat::override_label(&override_.kind),
             scope: compat::scope_label(&override_.scope),
             by: override_.by.clone(),
             reason: override_.reason.clone(),

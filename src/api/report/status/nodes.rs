@@ -1,6 +1,7 @@
 //! The nodes of a status.
 
-use super::{StatusInput, fencing, override_label};
+use super::{StatusInput, fencing};
+use crate::types::compat::override_label;
 use crate::types::{MembershipView, NodeView};
 use hafen_model::NodeId;
 use hafen_state::{Membership, NodeState, OverrideKind, OverrideScope};

@@ -1,9 +1,9 @@
 //! The handlers for the data and the actions of the console, as JSON for other programs.
 
-use crate::report::guests::OpenConsole;
 use crate::transport::backend::{
     AuthBackend, ClusterBackend, DeployBackend, GuestBackend, GuestConsoleKind, InspectBackend, StatusBackend,
 };
+use crate::transport::guest_console::OpenConsole;
 
 use crate::transport::{cache, sessions};
 use crate::types::{EditRequest, EditView, LoginRequest, LoginView, LossesView, OverviewView, SessionsView, TextView};

@@ -5,7 +5,7 @@ use crate::error::{CliError, Exit};
 use crate::print::term;
 use hafen_api::Client;
 use hafen_api::client::escape;
-use hafen_api::report::guests::CONSOLE_HEADER;
+use hafen_api::transport::guest_console::CONSOLE_HEADER;
 use hafen_api::types::compat::node_of_console_id;
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, Read, Write};

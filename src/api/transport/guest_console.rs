@@ -1,0 +1,20 @@
+//! The response that streams the output of a guest's console.
+
+use axum::body::Body;
+use axum::response::{IntoResponse, Response};
+
+/// The response header with the id of an open console.
+pub const CONSOLE_HEADER: &str = "hafen-console";
+
+/// An open console: its id, to which input is sent, and its output.
+pub struct OpenConsole {
+    pub id: String,
+    pub output: Body,
+}
+
+impl IntoResponse for OpenConsole {
+    fn into_response(self) -> Response {
+        let headers = [(CONSOLE_HEADER, self.id), ("content-type", "application/octet-stream".to_owned())];
+        (axum::Extension(hafen_net::EndlessResponse), headers, self.output).into_response()
+    }
+}
