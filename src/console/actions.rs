@@ -171,7 +171,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let ActionOptions { reason, until, force, .. } = self.options.clone();
         let mut lasts_ms = None;
         if !until.is_empty() {
-            let length = duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error))?;
+            let length = duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
             lasts_ms = Some(length.as_millis() as u64);
         }
         let mut operation = operation.clone();

@@ -171,7 +171,7 @@ pub fn unix_ms(timestamp: jiff::Timestamp) -> u64 {
 }
 
 /// Parses a duration such as `5m`, for clap.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, hafen_model::ParseError> {
     hafen_model::duration::parse(text)
 }
 

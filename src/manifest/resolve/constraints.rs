@@ -10,13 +10,11 @@ use crate::document::DocumentTree;
 use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawColocation, RawColocationSet, RawName, RawOrder, RawOrderSet, RawWeight};
 use hafen_model::spec::constraint_sets::{MAX_PAIRS, MAX_TOTAL_PAIRS};
+use hafen_model::spec::defaults;
 use hafen_model::{
     Colocation, ColocationEnd, ColocationSet, ColocationSets, Influence, Order, OrderAction, OrderEnd, OrderSet,
     OrderSets, OrderStrength, ResourceId, Strength,
 };
-
-/// The default weight of `Preferred` and `Avoid`.
-const DEFAULT_WEIGHT: u32 = 100;
 
 /// Whether the sets of all constraints are small enough to be split into pairs. Reports those that are not.
 pub fn check_pair_limits(tree: &DocumentTree, report: &mut FindingReport) -> bool {
@@ -60,13 +58,12 @@ pub fn order_pairs(raw: &RawOrder) -> Vec<Order> {
 }
 
 fn order_end(name: &RawName, action: Option<OrderAction>) -> OrderEnd {
-    OrderEnd { resource: resource_id(name), action: action.unwrap_or(OrderAction::Start) }
+    OrderEnd { resource: resource_id(name), action: action.unwrap_or(defaults::ORDER_ACTION) }
 }
 
 fn order_strength(raw: &RawOrder) -> (OrderStrength, bool) {
-    let strength = raw.strength.unwrap_or(OrderStrength::Required);
-    // Two actions that only must not overlap have no order, so there is nothing to reverse.
-    (strength, raw.symmetric.unwrap_or(strength != OrderStrength::Serialize))
+    let strength = raw.strength.unwrap_or(defaults::ORDER_STRENGTH);
+    (strength, raw.symmetric.unwrap_or(defaults::order_is_symmetric(strength)))
 }
 
 fn order_sets(raw: &RawOrder) -> Option<OrderSets> {
@@ -78,9 +75,9 @@ fn order_sets(raw: &RawOrder) -> Option<OrderSets> {
 fn order_set(raw: &RawOrderSet) -> OrderSet {
     OrderSet {
         members: raw.members.iter().map(resource_id).collect(),
-        sequential: raw.sequential.unwrap_or(true),
-        require_all: raw.require_all.unwrap_or(true),
-        action: raw.action.unwrap_or(OrderAction::Start),
+        sequential: raw.sequential.unwrap_or(defaults::SET_IS_SEQUENTIAL),
+        require_all: raw.require_all.unwrap_or(defaults::SET_REQUIRES_ALL),
+        action: raw.action.unwrap_or(defaults::ORDER_ACTION),
     }
 }
 
@@ -107,7 +104,7 @@ fn colocation_sets(raw: &RawColocation) -> Option<ColocationSets> {
 fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
     ColocationSet {
         members: raw.members.iter().map(resource_id).collect(),
-        sequential: raw.sequential.unwrap_or(true),
+        sequential: raw.sequential.unwrap_or(defaults::SET_IS_SEQUENTIAL),
         role: raw.role,
         strength: raw.strength.map(|level| strength_and_weight(Some(level), raw.weight)),
     }
@@ -115,10 +112,10 @@ fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
 
 /// A strength and its weight. Strengths that need no weight get 1.
 pub fn strength_and_weight(level: Option<Strength>, weight: Option<RawWeight>) -> (Strength, u32) {
-    let level = level.unwrap_or(Strength::Required);
+    let level = level.unwrap_or(defaults::STRENGTH);
     match level {
         Strength::Required | Strength::Forbidden => (level, 1),
-        Strength::Preferred | Strength::Avoid => (level, weight.map_or(DEFAULT_WEIGHT, |weight| weight.0)),
+        Strength::Preferred | Strength::Avoid => (level, weight.map_or(defaults::WEIGHT, |weight| weight.0)),
     }
 }
 

@@ -22,12 +22,13 @@ use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{SourceSpan, YamlNode};
 use constraints::resource_id;
 use hafen_model::spec::constraint_sets;
+use hafen_model::spec::defaults;
 use hafen_model::{
     AgentCatalogue, AgentRef, AgentTraits, Bundle, BundleMount, BundleNetwork, ChangeWindow, CloneSpec, Cluster,
     Colocation, CommitConfirmation, DeepMonitor, DeviceId, FailureDetection, FailurePolicy, FencingDevice,
     FencingPolicy, ForgeReportTarget, GitSource, Group, Kind, LeaseTiming, Location, MonitorDepths, NodeDefinition,
     NodeId, NodeSelector, ObjectRef, OnLoss, OpName, OperationSettings, Order, Origin, Promotable, QuorumLoss,
-    Requires, Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
+    Resource, ResourceId, SecretFile, SignatureRule, Signers, Spec, Ticket,
 };
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -251,9 +252,9 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
         symmetric: raw.symmetric.unwrap_or(defaults.symmetric),
         source: raw.source.as_ref().map(|raw| GitSource {
             url: raw.url.clone(),
-            branch: raw.branch.clone().unwrap_or_else(|| "main".into()),
+            branch: raw.branch.clone().unwrap_or_else(|| defaults::SOURCE_BRANCH.into()),
             path: raw.path.clone().unwrap_or_default(),
-            interval: duration_or(raw.interval, Duration::from_secs(60)),
+            interval: duration_or(raw.interval, defaults::SOURCE_INTERVAL),
             webhook: raw.webhook.as_ref().map(|webhook| secret_file(&webhook.secret)),
             report: raw.report.as_ref().map(|raw| resolve_report_target(name, raw)),
         }),
@@ -311,7 +312,7 @@ fn resolve_report_target(cluster_name: &str, raw: &RawReport) -> ForgeReportTarg
         url: raw.url.clone().or_else(|| raw.provider.default_url().map(str::to_owned)).unwrap_or_default(),
         project: raw.project.clone(),
         token: secret_file(&raw.token),
-        context: raw.context.clone().unwrap_or_else(|| format!("hafen/{cluster_name}")),
+        context: raw.context.clone().unwrap_or_else(|| defaults::report_context(cluster_name)),
         target_url: raw.target_url.clone(),
         ca: raw.ca.clone(),
     }
@@ -378,7 +379,7 @@ pub fn resolve_bundle(raw: &RawBundle, rank: u32) -> Bundle {
         runtime: container.runtime,
         image: container.image.clone(),
         replicas: container.replicas(),
-        per_host: container.per_host.unwrap_or(1),
+        per_host: container.per_host.unwrap_or(defaults::BUNDLE_REPLICAS_PER_HOST),
         promoted: container.promoted,
         run_options: container.run_options.clone().unwrap_or_default(),
         command: container.command.clone(),
@@ -416,7 +417,7 @@ fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Clust
 fn inherited_resource(agent: AgentRef, settings: &SettingsChain, cluster: &Cluster) -> Resource {
     let fencing_enabled = cluster.fencing.enabled;
     let defaults = Resource::new(agent);
-    let requires = if fencing_enabled { defaults.requires } else { Requires::Quorum };
+    let requires = defaults::requires(fencing_enabled);
     Resource {
         operations: resource_operations(settings, &defaults.agent, fencing_enabled),
         failure: FailurePolicy {
@@ -482,7 +483,10 @@ fn resource_operations(
 }
 
 fn resolve_promotable(raw: RawPromotable) -> Promotable {
-    Promotable { max: raw.max.unwrap_or(1), per_node: raw.per_node.unwrap_or(1) }
+    Promotable {
+        max: raw.max.unwrap_or(defaults::PROMOTABLE.max),
+        per_node: raw.per_node.unwrap_or(defaults::PROMOTABLE.per_node),
+    }
 }
 
 fn resolve_clone(raw: &RawClone, rank: u32) -> CloneSpec {

@@ -6,6 +6,7 @@
 //!
 //! Deliberately absent: most defaults (`resolve`), and rules that involve several fields or documents (`check`).
 
+use hafen_model::spec::defaults;
 use hafen_model::{
     ConfirmedBy, Discovery, DriftPolicy, FenceWhen, FencingAction, Influence, MultipleActive, NodeRole, OnFail, OnLoss,
     OpName, OrderAction, OrderStrength, Placement, QuorumLoss, Requires, Role, Runtime, ScoresOf, Scoring,
@@ -643,7 +644,7 @@ pub enum Profile {
 
 impl RawNode {
     pub fn role(&self) -> NodeRole {
-        self.role.unwrap_or(NodeRole::Voter)
+        self.role.unwrap_or(defaults::NODE_ROLE)
     }
 }
 
@@ -655,7 +656,7 @@ impl RawLocation {
 
 impl RawContainer {
     pub fn replicas(&self) -> u32 {
-        self.replicas.or(self.promoted).unwrap_or(1)
+        self.replicas.unwrap_or(defaults::bundle_replicas(self.promoted))
     }
 }
 

@@ -13,9 +13,9 @@ use super::resources::inherit;
 use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
 use super::transient::{self, TransientConstraint};
 use crate::loss::LossCollector;
-use crate::manifests::defaults;
 use crate::values::parse_score;
 use crate::xml::XmlElement;
+use hafen_model::spec::defaults;
 use hafen_model::{Discovery, LabelComparison, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
 use std::collections::BTreeMap;
 

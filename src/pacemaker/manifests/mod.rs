@@ -9,13 +9,13 @@
 //!
 //! Deliberately absent: writing files, and the state.
 
-pub(crate) mod defaults;
 pub(crate) mod guests;
 pub(crate) mod yaml;
 
 pub use guests::{GuestConversion, ReadDomain, ReadDomainError, UnconvertedGuest};
 
 use super::SetConstraints;
+use hafen_model::spec::defaults;
 use hafen_model::{
     Bundle, BundleMount, BundlePart, CloneSpec, Cluster, Colocation, ColocationSet, ColocationSets, Discovery,
     FailureDetection, FailurePolicy, FencingDevice, FencingPolicy, ForgeReportTarget, GitSource, Kind, Location,

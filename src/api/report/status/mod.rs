@@ -176,7 +176,7 @@ fn alarm_views(state: &State) -> Vec<AlarmView> {
             index: alarm.at.0,
             at_ms: alarm.at_ms,
             text: alarm.text.clone(),
-            over: state.alarm_end_reason(alarm),
+            over: state.alarm_end_reason(alarm).map(|reason| reason.to_string()),
         });
     }
     views

@@ -3,7 +3,7 @@
 //! The other defaults come from `Cluster::new`, `Resource::new`, `CloneSpec::new`, `FencingDevice::new` and
 //! `OperationSettings::new`.
 
-use hafen_model::{NodeRole, OrderAction, OrderStrength, Promotable, Requires, Strength};
+use crate::{NodeRole, OrderAction, OrderStrength, Promotable, Requires, Strength};
 use std::time::Duration;
 
 pub const SOURCE_BRANCH: &str = "main";
