@@ -107,16 +107,24 @@ impl EventStore {
         self.applied_index.subscribe()
     }
 
-    /// Returns when an entry after this index has been applied. That entry may have no events.
-    pub async fn wait_for_entry_after(&self, index: LogIndex) {
-        // This cannot fail, because `self` owns the sender.
-        let _ = self.subscribe().wait_for(|applied_index| *applied_index > index).await;
+    /// Like [`Self::after`], but waits until there is at least one event.
+    pub async fn wait_for_events_after(&self, index: LogIndex, limit: usize) -> Vec<Event> {
+        let mut applied_index = self.subscribe();
+        loop {
+            let events = self.after(index, limit);
+            if !events.is_empty() {
+                return events;
+            }
+            // This cannot fail, because `self` owns the sender.
+            let _ = applied_index.changed().await;
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use futures_util::FutureExt;
     use hafen_state::EventKind;
 
     fn events_at(indexes: &[u64]) -> Vec<Event> {
@@ -141,6 +149,16 @@ mod tests {
         store.append(&events_at(&[1, 2, 3, 3, 4]), LogIndex(4));
         assert_eq!(store.after(LogIndex(1), 2), events_at(&[2, 3, 3]));
         assert_eq!(store.newest(2), events_at(&[3, 4]));
+    }
+
+    #[test]
+    fn a_follower_sleeps_through_entries_without_events() {
+        let store = EventStore::default();
+        let mut next = std::pin::pin!(store.wait_for_events_after(LogIndex(1), 10));
+        store.append(&[], LogIndex(2));
+        assert_eq!(next.as_mut().now_or_never(), None);
+        store.append(&events_at(&[3]), LogIndex(3));
+        assert_eq!(next.now_or_never(), Some(events_at(&[3])));
     }
 
     #[test]

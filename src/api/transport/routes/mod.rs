@@ -204,19 +204,14 @@ async fn events<B: ClusterBackend>(
 async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(query): Query<EventsQuery>) -> Response {
     let after = LogIndex(query.after.unwrap_or_else(|| backend.state().index.0));
     let stream = futures_util::stream::unfold((backend, after), |(backend, after)| async move {
-        loop {
-            let events = backend.events().after(after, DEFAULT_EVENT_COUNT);
-            let Some(last_index) = events.last().map(|event| event.index) else {
-                backend.events().wait_for_entry_after(after).await;
-                continue;
-            };
-            let lines: String = events
-                .iter()
-                .filter_map(|event| serde_json::to_string(&EventView::from(event)).ok())
-                .map(|line| line + "\n")
-                .collect();
-            return Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)));
-        }
+        let events = backend.events().wait_for_events_after(after, DEFAULT_EVENT_COUNT).await;
+        let last_index = events.last()?.index;
+        let lines: String = events
+            .iter()
+            .filter_map(|event| serde_json::to_string(&EventView::from(event)).ok())
+            .map(|line| line + "\n")
+            .collect();
+        Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)))
     });
     // This answer may be silent for hours, so mark it as endless: the idle time-out must not close it.
     (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
