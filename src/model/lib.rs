@@ -73,3 +73,7 @@ pub use spec::window::{ChangeWindow, Weekday, WindowsClosed};
 pub use spec::{Kind, ObjectRef, Origin, Spec};
 pub use text::parse_error::{DurationError, ParseError, ParseErrorKind};
 pub use watchdog::{LeaseInequality, LeaseTiming, WatchdogInfo, WatchdogKind};
+
+// Released versions used these paths.
+#[doc(hidden)]
+pub use {git::signing, secrets as sealed};

@@ -13,7 +13,7 @@ use hafen::{
     files::Job,
     guest::Work,
     manifest::{Purpose, listing},
-    model::planted,
+    model::{planted, sealed, signing},
     plan::{Dream, standing, transition},
     reconcile::Node,
     source::Repo,
