@@ -32,14 +32,16 @@ mod file_sets;
 mod guests;
 mod isolation;
 mod leader;
+mod log_progress;
 mod node;
 mod ops;
 mod probes;
 mod retired;
+mod sync_checks;
 pub use contacts::{ContactSnapshot, PeerContact};
 pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading, UncommittedPhase};
 pub use leader::desired_voters;
-pub use leader::log_progress::{Lag, ProgressSnapshot};
+pub use log_progress::{Lag, ProgressSnapshot};
 pub use node::Node;
 pub use retired::RetirementReason;
 

@@ -3,7 +3,6 @@
 
 pub(crate) mod commit_status;
 pub(crate) mod completed_moves;
-pub(crate) mod log_progress;
 pub(crate) mod trial;
 
 use super::node::ProposalTag;

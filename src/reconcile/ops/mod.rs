@@ -11,7 +11,6 @@ pub(crate) mod exec_retries;
 pub(crate) mod migrations;
 mod monitors;
 pub(crate) mod notices;
-pub(crate) mod sync_checks;
 
 pub(super) use completion::last_line;
 

@@ -384,7 +384,7 @@ impl Node {
     fn allowed_time_behind(&self, name: &NodeId) -> Duration {
         let joined_at = self.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
         let caught_up = self.progress_of(name).is_some_and(|progress| progress.applied >= joined_at);
-        let grace = self.state.spec().map_or(super::DEFAULT_JOIN_GRACE, |spec| spec.cluster.join_grace);
+        let grace = self.state.spec().map_or(crate::leader::DEFAULT_JOIN_GRACE, |spec| spec.cluster.join_grace);
         if caught_up { MAX_TIME_BEHIND } else { MAX_TIME_BEHIND.max(grace) }
     }
 
