@@ -42,39 +42,30 @@ const FUTURE_SEQ_OFFSET: u64 = 10;
 impl ContactSnapshot {
     /// Converts the table of heartbeats to ages at the moment of its last reading.
     pub fn from_table(table: &contacts::HeartbeatContacts) -> Self {
-        // Silence counts only from the time when this node began to listen.
-        let silence_since = |at: Duration| table.as_of.saturating_sub(at.max(table.listening_since));
-        let to_peer_contact = |(name, contact): (&NodeId, &contacts::HeartbeatContact)| {
-            let current = contact.current_boot()?;
-            let boot_and_age = |report: &contacts::PeerHeartbeatReport| {
-                let boot = report.incarnation.as_ref().map(|incarnation| incarnation.boot.clone());
-                (boot, table.as_of.saturating_sub(report.heard_at))
-            };
-            let (boot, echoed_seq) = (current.incarnation.boot.clone(), current.echoed_seq);
-            let other_boots = contact.boots.iter().filter(|other| other.incarnation.boot != boot);
-            let other_boots =
-                other_boots.map(|other| (other.incarnation.boot.clone(), silence_since(other.last_heard))).collect();
-            let reports = contact.reports.iter().map(|(node, report)| (node.clone(), boot_and_age(report))).collect();
-            Some((
-                name.clone(),
-                PeerContact { boot, age: silence_since(current.last_heard), echoed_seq, other_boots, reports },
-            ))
-        };
-        Self { last_sent_seq: table.last_sent_seq, peers: table.peers.iter().filter_map(to_peer_contact).collect() }
+        let mut peers = BTreeMap::new();
+        for (name, contact) in &table.peers {
+            if let Some(peer) = PeerContact::from_table(table, contact) {
+                peers.insert(name.clone(), peer);
+            }
+        }
+        Self { last_sent_seq: table.last_sent_seq, peers }
     }
 
     /// Whether no node's silence is growing towards `suspect_after`. Every node was heard recently, or has been silent
     /// for so long that the decision about it was made. Then a reading now and then is enough.
     pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
-        let is_growing = |age: Duration, normal: Duration| age > normal && age <= suspect_after * 2;
-        let reports_growing_silence = |contact: &PeerContact| {
-            contact.reports.values().any(|(_, age)| is_growing(*age, heartbeat * MAX_NORMAL_SILENT_BEATS))
-        };
-        // One missing heartbeat counts, because the early look follows the third.
-        !self
-            .peers
-            .values()
-            .any(|contact| is_growing(contact.age, heartbeat * 3 / 2) || reports_growing_silence(contact))
+        for contact in self.peers.values() {
+            // One missing heartbeat counts, because the early power check follows the third.
+            if is_growing_silence(contact.age, heartbeat * 3 / 2, suspect_after) {
+                return false;
+            }
+            for (_, reported_age) in contact.reports.values() {
+                if is_growing_silence(*reported_age, heartbeat * MAX_NORMAL_SILENT_BEATS, suspect_after) {
+                    return false;
+                }
+            }
+        }
+        true
     }
 
     /// How long ago this node heard a boot of a peer. None: never.
@@ -83,10 +74,15 @@ impl ContactSnapshot {
         if &contact.boot == boot { Some(contact.age) } else { contact.other_boots.get(boot).copied() }
     }
 
+    /// Whether this node itself has heard a boot of a peer within the given time.
+    pub fn hears_boot(&self, peer: &NodeId, boot: &BootId, within: Duration) -> bool {
+        self.age(peer, boot).is_some_and(|age| age <= within)
+    }
+
     /// Whether this boot of a peer was heard recently, by this node or by another one that reports it.
     pub fn is_boot_heard(&self, peer: &NodeId, boot: &BootId, within: Duration) -> bool {
-        let heard_directly = self.age(peer, boot).is_some_and(|age| age <= within);
-        heard_directly || self.peers.keys().any(|other| self.reports_hearing(other, peer, boot, within) == Some(true))
+        self.hears_boot(peer, boot, within)
+            || self.peers.keys().any(|other| self.reports_hearing(other, peer, boot, within) == Some(true))
     }
 
     /// The number of a heartbeat that is not sent yet. A node that echoes it was alive after this moment.
@@ -110,11 +106,16 @@ impl ContactSnapshot {
     /// hears it. The time since that report does not count.
     pub fn count_missed_voters(&self, peer: &NodeId, boot: &BootId, voters: &[&NodeId], within: Duration) -> usize {
         let Some(contact) = self.peers.get(peer).filter(|contact| &contact.boot == boot) else { return 0 };
-        let is_missed = |voter: &&&NodeId| {
-            let reported_age = contact.reports.get(**voter).map(|(_, age)| age.saturating_sub(contact.age));
-            **voter != peer && reported_age.is_some_and(|age| age > within)
-        };
-        voters.iter().filter(is_missed).count()
+        let mut missed_count = 0;
+        for &voter in voters {
+            if voter != peer
+                && let Some((_, age)) = contact.reports.get(voter)
+                && age.saturating_sub(contact.age) > within
+            {
+                missed_count += 1;
+            }
+        }
+        missed_count
     }
 
     /// Whether `voter` reports that it has heard this boot of `peer` within the given time. None: it reports nothing,
@@ -124,11 +125,41 @@ impl ContactSnapshot {
         let contact = self.peers.get(voter).filter(|contact| contact.age <= within)?;
         let (heard_boot, age) = contact.reports.get(peer)?;
         match heard_boot {
-            Some(heard_boot) if heard_boot != boot => (*age > within).then_some(false),
+            Some(heard_boot) if heard_boot != boot && *age <= within => None,
             Some(_) => Some(*age <= within),
             None => Some(false),
         }
     }
+}
+
+impl PeerContact {
+    /// None: no boot of the peer was heard.
+    fn from_table(table: &contacts::HeartbeatContacts, contact: &contacts::HeartbeatContact) -> Option<Self> {
+        let current = contact.current_boot()?;
+        let mut other_boots = BTreeMap::new();
+        for other in &contact.boots {
+            if other.incarnation.boot != current.incarnation.boot {
+                other_boots.insert(other.incarnation.boot.clone(), table.silence_since(other.last_heard));
+            }
+        }
+        let mut reports = BTreeMap::new();
+        for (node, report) in &contact.reports {
+            let boot = report.incarnation.as_ref().map(|incarnation| incarnation.boot.clone());
+            reports.insert(node.clone(), (boot, table.as_of.saturating_sub(report.heard_at)));
+        }
+        Some(Self {
+            boot: current.incarnation.boot.clone(),
+            age: table.silence_since(current.last_heard),
+            echoed_seq: current.echoed_seq,
+            other_boots,
+            reports,
+        })
+    }
+}
+
+/// Whether a silence is longer than `normal`, but not so long that the decision about it must have been made.
+fn is_growing_silence(silence: Duration, normal: Duration, suspect_after: Duration) -> bool {
+    silence > normal && silence <= suspect_after * 2
 }
 
 #[cfg(test)]

@@ -1,17 +1,19 @@
-//! When the upkeep of each guest runs on this node: after every change in the log that concerns the guest, and after
-//! the pause that its last round asked for.
+//! When each guest is reconciled on this node: after every change in the log that concerns the guest, and after the
+//! pause that its last run asked for.
 //!
-//! Deliberately absent: what a round does (`guest::Work::keep`).
+//! Deliberately absent: what a run does. The crate `hafen-guest` decides that.
 
-use super::{Effect, Node};
+use crate::Effect;
+use crate::context::Context;
+use crate::output::Output;
 use hafen_model::{LogIndex, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct GuestScheduler {
+pub(crate) struct GuestScheduler {
     schedules: BTreeMap<ResourceId, GuestSchedule>,
-    /// The state from which the stamps were last taken.
+    /// The state from which the fingerprints were last taken.
     state_index: Option<LogIndex>,
 }
 
@@ -22,62 +24,79 @@ struct GuestSchedule {
     due_at: Option<Duration>,
 }
 
-/// Changes with everything that a round depends on.
+/// Changes with everything that a run depends on.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct GuestFingerprint {
     changed_at: LogIndex,
     claim_count: usize,
-    is_hands_off: bool,
+    is_unmanaged: bool,
 }
 
 impl GuestScheduler {
-    pub fn on_reconciled(&mut self, guest: &ResourceId, pause: Option<Duration>, now: Duration) {
-        if let Some(schedule) = self.schedules.get_mut(guest) {
-            (schedule.is_running, schedule.due_at) = (false, schedule.due_at.or(pause.map(|pause| now + pause)));
+    pub fn on_reconciled(&mut self, guest: &ResourceId, requeue_after: Option<Duration>, now: Duration) {
+        let Some(schedule) = self.schedules.get_mut(guest) else { return };
+        schedule.is_running = false;
+        // A change during the run has already made the guest due.
+        if schedule.due_at.is_none() {
+            schedule.due_at = requeue_after.map(|pause| now + pause);
         }
     }
 
     pub fn next_due(&self) -> Option<Duration> {
         self.schedules.values().filter(|schedule| !schedule.is_running).filter_map(|schedule| schedule.due_at).min()
     }
+
+    /// Starts a run for every guest that is due.
+    pub fn run(&mut self, cx: &Context, out: &mut Output) {
+        if self.state_index != Some(cx.state.index) {
+            self.state_index = Some(cx.state.index);
+            self.schedule_changed_guests(cx);
+        }
+        for (guest, schedule) in &mut self.schedules {
+            if !schedule.is_running && schedule.due_at.is_some_and(|due| due <= cx.now) {
+                schedule.due_at = None;
+                schedule.is_running = true;
+                out.emit(Effect::ReconcileGuest { guest: guest.clone() });
+            }
+        }
+    }
+
+    fn schedule_changed_guests(&mut self, cx: &Context) {
+        let fingerprints = fingerprints(cx);
+        self.schedules.retain(|guest, schedule| schedule.is_running || fingerprints.contains_key(guest));
+        for (guest, fingerprint) in fingerprints {
+            let schedule = self.schedules.entry(guest).or_default();
+            if schedule.fingerprint != fingerprint {
+                schedule.fingerprint = fingerprint;
+                schedule.due_at = Some(cx.now);
+            }
+        }
+    }
 }
 
-impl Node {
-    pub(super) fn reconcile_guests(&mut self) {
-        if self.guests.state_index.replace(self.state.index) != Some(self.state.index) {
-            let fingerprints = self.guest_fingerprints();
-            self.guests.schedules.retain(|guest, schedule| schedule.is_running || fingerprints.contains_key(guest));
-            for (guest, fingerprint) in fingerprints {
-                let schedule = self.guests.schedules.entry(guest).or_default();
-                if std::mem::replace(&mut schedule.fingerprint, fingerprint) != fingerprint {
-                    schedule.due_at = Some(self.now);
-                }
-            }
-        }
-        for (guest, schedule) in self.guests.schedules.iter_mut().filter(|(_, schedule)| !schedule.is_running) {
-            if schedule.due_at.take_if(|due| *due <= self.now).is_some() {
-                schedule.is_running = true;
-                self.effects.push(Effect::ReconcileGuest { guest: guest.clone() });
-            }
+impl GuestFingerprint {
+    /// The fingerprint of a guest under a target that was accepted in this entry, without its disks.
+    fn new(cx: &Context, guest: &ResourceId, accepted_at: LogIndex) -> Self {
+        Self {
+            changed_at: cx.state.claims_of(guest).map(|(_, claim)| claim.changed_at).fold(accepted_at, Ord::max),
+            claim_count: cx.state.claims_of(guest).count(),
+            is_unmanaged: cx.state.is_unmanaged_on(guest, cx.node()),
         }
     }
+}
 
-    /// The guests of the target, those that still have claims, and those whose disks are kept.
-    fn guest_fingerprints(&self) -> BTreeMap<ResourceId, GuestFingerprint> {
-        let (state, me) = (&self.state, &self.config.node);
-        let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return BTreeMap::new() };
-        let target_guests =
-            spec.guests.all.keys().chain(state.started_guests.keys()).map(|guest| (guest, target.accepted_at));
-        let disk_guests = state.disks.values().map(|record| (&record.guest, record.changed_at.max(target.accepted_at)));
-        let mut fingerprints = BTreeMap::new();
-        for (guest, changed_at) in target_guests.chain(disk_guests) {
-            let fingerprint = fingerprints.entry(guest.clone()).or_insert_with(|| GuestFingerprint {
-                changed_at: state.claims_of(guest).map(|(_, claim)| claim.changed_at).max().unwrap_or_default(),
-                claim_count: state.claims_of(guest).count(),
-                is_hands_off: state.is_unmanaged_on(guest, me),
-            });
-            fingerprint.changed_at = fingerprint.changed_at.max(changed_at);
-        }
-        fingerprints
+/// The fingerprints of the guests of the target, of those that still have claims, and of those whose disks are kept.
+fn fingerprints(cx: &Context) -> BTreeMap<ResourceId, GuestFingerprint> {
+    let mut fingerprints = BTreeMap::new();
+    let Some(spec) = cx.state.spec() else { return fingerprints };
+    let Some(target) = &cx.state.target else { return fingerprints };
+    for guest in spec.guests.all.keys().chain(cx.state.started_guests.keys()) {
+        fingerprints.entry(guest.clone()).or_insert_with(|| GuestFingerprint::new(cx, guest, target.accepted_at));
     }
+    for disk in cx.state.disks.values() {
+        let entry = fingerprints.entry(disk.guest.clone());
+        let fingerprint = entry.or_insert_with(|| GuestFingerprint::new(cx, &disk.guest, target.accepted_at));
+        fingerprint.changed_at = fingerprint.changed_at.max(disk.changed_at);
+    }
+    fingerprints
 }

@@ -13,31 +13,38 @@
 //! Deliberately absent: where services run (`plan::assign`), in which order steps happen (`plan::order`), and the rules
 //! for claims (`state`).
 //!
-//! Files:
-//! - `node`: one step. `ops`: operations under claims. `unrun`: operations that could not be run.
-//! - `migrations`: live migrations. `notices`: notifications of the copies of a clone.
-//! - `probes`: what runs here without a claim. `looks`: repeated probes of whatever keeps a service down.
-//! - `sets`: rendered files. `in_sync`: whether a copy may be promoted. `guests`: the upkeep of guests.
-//! - `leader`: what only the leader proposes. `rebooted`: boots that are over. `wishes`: moves that are done. `trial`:
-//!   whether a new commit is healthy. `outbox`: statuses of commits for a forge.
-//! - `checks`: scheduled checks of fencing devices. `early`: the power of nodes that have just fallen silent.
-//!   `lease`: nodes that are fenced by their watchdogs.
-//! - `isolation`: a node without a quorum. `burnt`: a boot that was proven off but is alive. `retired`: a node that the
-//!   cluster no longer counts as a part of itself.
-//! - `contacts`: which nodes are heard. `pace`: which nodes keep up with the log.
+//! Modules:
+//! - `node`: one step, which calls all other parts in order. They read a `context` and write to an `output`.
+//! - `proposals`: the commands for the log. `problems`: what `status` shows beyond the agreed state.
+//! - `lifecycle`: how this daemon joins, leaves and restarts.
+//! - `contacts`, `joins`, `log_progress`: which nodes are heard, have just joined, and keep up with the log.
+//! - `ops`: operations under claims. `probes`: what runs here without a claim. `agent_call`: the request for an agent.
+//! - `file_sets`: rendered files. `sync_checks`: whether a replica may be promoted. `guests`: guests and their disks.
+//! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
+//! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
+//!   the order of stops on a node that cannot use the log.
 
+mod agent_call;
 mod contacts;
+mod context;
 mod fencing;
 mod file_sets;
 mod guests;
 mod isolation;
+mod joins;
 mod leader;
+mod lifecycle;
+mod local_stops;
 mod log_progress;
 mod node;
 mod ops;
+mod output;
 mod probes;
+mod problems;
+mod proposals;
 mod retired;
 mod sync_checks;
+
 pub use contacts::{ContactSnapshot, PeerContact};
 pub use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading, UncommittedPhase};
 pub use leader::desired_voters;
@@ -58,7 +65,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 /// The longest time between two readings of the heartbeats that a node receives. If the pause is longer, the node
-/// assumes that its own daemon stood still.
+/// assumes that its own daemon stalled.
 pub const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The identity of this node, for the life of its daemon.
@@ -129,7 +136,7 @@ pub enum Event {
     LeaseRenewed {
         sent_at: Duration,
     },
-    /// A majority has confirmed that this node leads in this term, in a round that began at `began`. `heard`: the
+    /// A majority has confirmed that this node leads in this term, in a round that began at `started_at`. `heartbeats`: the
     /// newest heartbeat of each node that had arrived before the round began.
     LeadershipConfirmed {
         term: u64,
@@ -139,7 +146,7 @@ pub enum Event {
     /// The result of [`Effect::ArmWatchdog`].
     WatchdogArmed(Result<WatchdogInfo, String>),
     Leadership(Leadership),
-    /// The result of [`Effect::SendCommitStatus`]. `after`: the forge asks for a pause of this length.
+    /// The result of [`Effect::SendCommitStatus`]. `retry_after`: the forge asks for a pause of this length.
     CommitStatusSent {
         number: u64,
         status: CommitStatus,
@@ -163,7 +170,7 @@ pub enum Event {
         resource: ResourceId,
         in_sync: Option<bool>,
     },
-    /// The result of [`Effect::ReconcileGuest`]: the pause until the next round, if one is needed.
+    /// The result of [`Effect::ReconcileGuest`]: the pause until the next run, if one is needed.
     GuestReconciled {
         guest: ResourceId,
         requeue_after: Option<Duration>,
@@ -195,7 +202,7 @@ pub enum Effect {
         request: AgentRequest,
     },
     RunFileJob(Job),
-    /// Run a round of the upkeep of a guest and its disks.
+    /// Bring a guest and its disks in line with the state.
     ReconcileGuest {
         guest: ResourceId,
     },
@@ -236,8 +243,8 @@ pub enum Effect {
     AcknowledgeHeartbeats {
         acks: BTreeMap<NodeId, (Incarnation, u64)>,
     },
-    /// Open the watchdog, set its time-out as close to `timeout` as the device allows, and pet it as [`Effect::PetWatchdog`]
-    /// says.
+    /// Open the watchdog, set its time-out as close to `timeout` as the device allows, and pet it as
+    /// [`Effect::PetWatchdog`] says.
     ArmWatchdog {
         path: String,
         timeout: Duration,

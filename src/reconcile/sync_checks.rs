@@ -1,21 +1,25 @@
-//! Asks `promoteIf` whether the replica on this node has all that the primary has. On the primary's node it runs the
-//! monitor that decides whether a no counts (`state::primaries`).
+//! Runs `promoteIf`, which says whether the replica on this node has all that the primary has. On the primary's node it
+//! runs the monitor that decides whether a negative result counts (`state::primaries`).
 //!
-//! A command that fails, hangs or cannot be run says no.
+//! If the command fails, hangs or cannot be run, the replica counts as out of sync.
 
-use crate::node::ProposalTag;
-use crate::{Effect, Node};
-use hafen_model::{ActionKind, CommandLine, LogIndex, ResourceId, Role};
+use crate::Effect;
+use crate::context::Context;
+use crate::ops::ClaimOps;
+use crate::output::Output;
+use crate::proposals::ProposalTag;
+use hafen_model::{CommandLine, LogIndex, ResourceId, Role};
 use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, STRICT_LEVEL, SyncCheckTiming};
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a replica is asked after a no. After a yes it is asked as often as it is monitored.
+/// How often a replica is checked while it is out of sync. Otherwise it is checked as often as it is monitored.
 const RECHECK_WHILE_BEHIND: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default)]
-pub(crate) struct SyncChecks(BTreeMap<ResourceId, ReplicaSyncState>);
+pub(crate) struct SyncChecks {
+    replicas: BTreeMap<ResourceId, ReplicaSyncState>,
+}
 
 #[derive(Debug, Clone, Default)]
 struct ReplicaSyncState {
@@ -37,17 +41,54 @@ struct SyncCheckResult {
     is_in_sync: bool,
     began_index: LogIndex,
     finished_at: Duration,
-    /// When the first of the equal answers in a row came.
+    /// Since when all checks have had this result.
     unchanged_since: Duration,
 }
 
 impl SyncChecks {
     pub fn on_check_finished(&mut self, resource: &ResourceId, in_sync: Option<bool>, now: Duration) {
-        let Some(sync_state) = self.0.get_mut(resource) else { return };
-        if let Some(run) = &mut sync_state.last_run {
+        let Some(replica) = self.replicas.get_mut(resource) else { return };
+        if let Some(run) = &mut replica.last_run {
             run.is_running = false;
         }
-        sync_state.record_result(in_sync == Some(true), now);
+        replica.record_result(in_sync == Some(true), now);
+    }
+
+    /// Starts the checks that are due, and proposes the results that differ from what the log says.
+    pub fn run(&mut self, cx: &Context, ops: &mut ClaimOps, out: &mut Output) {
+        let state = &cx.state;
+        if state.primaries.is_empty() || cx.is_isolated() {
+            return;
+        }
+        let Some(spec) = state.spec() else { return };
+        self.replicas.retain(|resource, replica| replica.is_running() || state.primaries.contains_key(resource));
+        for (resource, primary) in &state.primaries {
+            let Some(set) = spec.files.of_resource(resource) else { continue };
+            let Some(command) = &set.promote_if else { continue };
+            let Some((primary_key, primary_claim)) = state.serving_primary(resource) else { continue };
+            let Some((key, claim)) = state.claims_of(resource).find(|(key, _)| key.node == *cx.node()) else {
+                continue;
+            };
+            if claim.phase != Phase::Running || claim.failure.is_some() {
+                continue;
+            }
+            if claim.role == Role::Promoted {
+                if state.unsettled_doubt(key).is_some() {
+                    ops.start_extra_monitor(cx, key, claim, out);
+                }
+                report_stopped_replica(cx, resource, primary, out);
+                continue;
+            }
+            let Some(timing) = check_timing(cx, claim) else { continue };
+            let replica = self.replicas.entry(resource.clone()).or_default();
+            let valid_from = claim.changed_at.max(primary_claim.changed_at);
+            let doubted_at = primary.doubted_at.get(cx.node()).copied().unwrap_or_default();
+            replica.expire(valid_from, doubted_at, timing, cx.now);
+            replica.start_if_due(cx, resource, command, timing, out);
+            if let Some(result) = replica.last_result {
+                report_result(cx, result, primary_key, primary, out);
+            }
+        }
     }
 }
 
@@ -58,15 +99,17 @@ impl ReplicaSyncState {
 
     fn record_result(&mut self, is_in_sync: bool, now: Duration) {
         let Some(run) = self.last_run else { return };
-        let unchanged_since =
-            self.last_result.filter(|last| last.is_in_sync == is_in_sync).map_or(now, |last| last.unchanged_since);
+        let unchanged_since = match self.last_result {
+            Some(last) if last.is_in_sync == is_in_sync => last.unchanged_since,
+            Some(_) | None => now,
+        };
         self.last_result =
             Some(SyncCheckResult { is_in_sync, began_index: run.began_index, finished_at: now, unchanged_since });
     }
 
-    /// Drops an answer that the log would refuse, and counts a run that takes too long as a no.
-    fn expire(&mut self, valid_from: LogIndex, doubted_at: LogIndex, check: SyncCheckTiming, now: Duration) {
-        if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + check.overdue) {
+    /// Counts a run that takes too long as out of sync, and drops a result that the log would refuse.
+    fn expire(&mut self, valid_from: LogIndex, doubted_at: LogIndex, timing: SyncCheckTiming, now: Duration) {
+        if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue) {
             self.record_result(false, now);
         }
         self.last_result.take_if(|result| {
@@ -74,129 +117,88 @@ impl ReplicaSyncState {
         });
     }
 
-    fn is_due(&self, check: SyncCheckTiming, now: Duration) -> bool {
-        match self.last_result {
-            _ if self.is_running() => false,
-            None => true,
-            Some(result) if result.is_in_sync => now >= result.finished_at + check.interval,
-            Some(result) => now >= result.finished_at + check.interval.min(RECHECK_WHILE_BEHIND),
+    fn is_due(&self, timing: SyncCheckTiming, now: Duration) -> bool {
+        if self.is_running() {
+            return false;
+        }
+        let Some(result) = self.last_result else { return true };
+        let interval = if result.is_in_sync { timing.interval } else { timing.interval.min(RECHECK_WHILE_BEHIND) };
+        now >= result.finished_at + interval
+    }
+
+    fn start_if_due(
+        &mut self,
+        cx: &Context,
+        resource: &ResourceId,
+        command: &CommandLine,
+        timing: SyncCheckTiming,
+        out: &mut Output,
+    ) {
+        if self.is_due(timing, cx.now) {
+            self.last_run = Some(SyncCheckRun { started_at: cx.now, began_index: cx.state.index, is_running: true });
+            out.emit(Effect::CheckSync {
+                resource: resource.clone(),
+                command: command.clone(),
+                timeout: timing.timeout,
+            });
         }
     }
 }
 
-impl Node {
-    /// Monitors the replicas on this node whose maintenance has just ended.
-    pub(crate) fn monitor_after_maintenance(&mut self) {
-        if self.state.awaited_monitors.is_empty() || self.is_isolated() {
-            return;
-        }
-        let (state, me) = (Arc::clone(&self.state), self.config.node.clone());
-        for (key, claim) in state.claims_on(&me).filter(|(key, _)| state.awaited_monitor(key).is_some()) {
-            if self.own_claim(key).is_some() && self.ops.is_free(key) && !self.is_claim_backing_off(key) {
-                self.start_op(key.clone(), claim, ActionKind::Monitor);
-            }
-        }
-    }
+fn check_timing(cx: &Context, claim: &Claim) -> Option<SyncCheckTiming> {
+    let definition = cx.state.definitions.get(&claim.definition)?;
+    Some(SyncCheckTiming::for_resource(&definition.resource))
+}
 
-    pub(crate) fn run_sync_checks(&mut self) {
-        if self.state.primaries.is_empty() || self.is_isolated() {
-            return;
-        }
-        let (state, me) = (Arc::clone(&self.state), self.config.node.clone());
-        let Some(spec) = state.spec() else { return };
-        self.sync_checks
-            .0
-            .retain(|resource, sync_state| sync_state.is_running() || state.primaries.contains_key(resource));
-        for (resource, primary) in &state.primaries {
-            let Some(command) = spec.files.of_resource(resource).and_then(|set| set.promote_if.as_ref()) else {
-                continue;
+/// On the primary's node: reports a replica that does not run as out of sync. Only older versions need that, because
+/// their state does not notice by itself that such a replica misses writes.
+fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &PrimaryRecord, out: &mut Output) {
+    if cx.state.feature_level >= STRICT_LEVEL {
+        return;
+    }
+    for node in &primary.in_sync {
+        if cx.state.claim_on(resource, node).is_none_or(|claim| claim.failure.is_some()) {
+            let command = Command::InSync {
+                resource: resource.clone(),
+                node: node.clone(),
+                began: cx.state.index,
+                in_sync: false,
             };
-            let Some(serving) = state.serving_primary(resource) else { continue };
-            let Some((key, own_claim)) = state.claims_of(resource).find(|(key, _)| key.node == me) else { continue };
-            if own_claim.phase != Phase::Running || own_claim.failure.is_some() {
-                continue;
-            }
-            if own_claim.role == Role::Promoted {
-                self.check_replicas_as_primary(key, own_claim, primary);
-            } else if let Some(result) = self.run_sync_check_if_due(resource, command, own_claim, serving.1, primary) {
-                self.report_sync_result(result, serving.0, primary);
-            }
-        }
-    }
-
-    /// The primary's part.
-    fn check_replicas_as_primary(&mut self, key: &ClaimKey, own_claim: &Claim, primary: &PrimaryRecord) {
-        let resource = &key.instance.resource;
-        if self.state.unsettled_doubt(key).is_some() && self.ops.is_free(key) && !self.is_claim_backing_off(key) {
-            self.start_op(key.clone(), own_claim, ActionKind::Monitor);
-        }
-        if self.state.feature_level >= STRICT_LEVEL {
+            out.propose_once(ProposalTag::InSync(resource.clone()), command);
             return;
         }
-        // Older programs do not notice by themselves that a replica which does not run misses writes.
-        let is_gone = |node: &&_| self.state.claim_on(resource, node).is_none_or(|claim| claim.failure.is_some());
-        if let Some(node) = primary.in_sync.iter().find(is_gone).cloned() {
-            let command = Command::InSync { resource: resource.clone(), node, began: self.state.index, in_sync: false };
-            self.propose_once(ProposalTag::InSync(resource.clone()), command);
-        }
     }
+}
 
-    /// Runs `promoteIf` if that is due. Returns the last answer, if it is still valid.
-    fn run_sync_check_if_due(
-        &mut self,
-        resource: &ResourceId,
-        command: &CommandLine,
-        own_claim: &Claim,
-        serving: &Claim,
-        primary: &PrimaryRecord,
-    ) -> Option<SyncCheckResult> {
-        let check = SyncCheckTiming::for_resource(&self.state.definitions.get(&own_claim.definition)?.resource);
-        let doubted_at = primary.doubted_at.get(&self.config.node).copied().unwrap_or_default();
-        let sync_state = self.sync_checks.0.entry(resource.clone()).or_default();
-        sync_state.expire(own_claim.changed_at.max(serving.changed_at), doubted_at, check, self.now);
-        if sync_state.is_due(check, self.now) {
-            sync_state.last_run =
-                Some(SyncCheckRun { started_at: self.now, began_index: self.state.index, is_running: true });
-            let (resource, command) = (resource.clone(), command.clone());
-            self.effects.push(Effect::CheckSync { resource, command, timeout: check.timeout });
-        }
-        sync_state.last_result
+/// Proposes a result that differs from what the log says.
+fn report_result(
+    cx: &Context,
+    result: SyncCheckResult,
+    primary_key: &ClaimKey,
+    primary: &PrimaryRecord,
+    out: &mut Output,
+) {
+    let is_trusted = primary.in_sync.contains(cx.node()) && !primary.doubted_at.contains_key(cx.node());
+    if result.is_in_sync == is_trusted {
+        return;
     }
+    // Older versions accept every negative result at once, even one that only the death of the primary caused.
+    if !result.is_in_sync && cx.state.feature_level < STRICT_LEVEL && !outlasts_primary_death(cx, result, primary_key) {
+        return;
+    }
+    let resource = &primary_key.instance.resource;
+    let command = Command::InSync {
+        resource: resource.clone(),
+        node: cx.node().clone(),
+        began: result.began_index,
+        in_sync: result.is_in_sync,
+    };
+    out.propose_once(ProposalTag::InSync(resource.clone()), command);
+}
 
-    /// Proposes an answer that differs from what the log says.
-    fn report_sync_result(&mut self, result: SyncCheckResult, serving: &ClaimKey, primary: &PrimaryRecord) {
-        let (resource, me) = (&serving.instance.resource, &self.config.node);
-        let is_trusted = primary.in_sync.contains(me) && !primary.doubted_at.contains_key(me);
-        if result.is_in_sync == is_trusted {
-            return;
-        }
-        if !result.is_in_sync
-            && self.state.feature_level < STRICT_LEVEL
-            && !self.outlasts_primary_death(result, serving)
-        {
-            return;
-        }
-        let command = Command::InSync {
-            resource: resource.clone(),
-            node: me.clone(),
-            began: result.began_index,
-            in_sync: result.is_in_sync,
-        };
-        self.propose_once(ProposalTag::InSync(resource.clone()), command);
-    }
-
-    /// Whether a no has lasted so long that the cluster would have noticed the death of the primary's node. Older
-    /// programs let every no count at once.
-    fn outlasts_primary_death(&self, result: SyncCheckResult, serving: &ClaimKey) -> bool {
-        let suspect_after = self.suspect_after();
-        let boot = self.state.nodes.get(&serving.node).map(|node| &node.incarnation.boot);
-        result.finished_at >= result.unchanged_since + 2 * suspect_after
-            && boot.is_some_and(|boot| self.contacts.is_boot_heard(&serving.node, boot, suspect_after))
-    }
-
-    /// Whether the log waits for the result of a monitor that began after this entry, whatever that result is.
-    pub(crate) fn is_awaited_monitor(&self, key: &ClaimKey, began_index: LogIndex) -> bool {
-        let awaited = [self.state.unsettled_doubt(key), self.state.awaited_monitor(key)];
-        awaited.into_iter().flatten().any(|since| since <= began_index)
-    }
+/// Whether a result has lasted so long that the cluster would have noticed the death of the primary's node.
+fn outlasts_primary_death(cx: &Context, result: SyncCheckResult, primary_key: &ClaimKey) -> bool {
+    let Some(node) = cx.state.nodes.get(&primary_key.node) else { return false };
+    result.finished_at >= result.unchanged_since + 2 * cx.suspect_after()
+        && cx.contacts.is_boot_heard(&primary_key.node, &node.incarnation.boot, cx.suspect_after())
 }

@@ -115,6 +115,11 @@ impl HeartbeatContact {
 }
 
 impl HeartbeatContacts {
+    /// The silence from `last_heard` until this table was read. It counts only from when this node began to listen.
+    pub fn silence_since(&self, last_heard: Duration) -> Duration {
+        self.as_of.saturating_sub(last_heard.max(self.listening_since))
+    }
+
     /// How long this node has heard nothing from a boot of a peer. `None`: this node does not listen for that peer.
     pub fn silent_for(&self, node: &NodeId, boot: &BootId) -> Option<Duration> {
         let contact = self.peers.get(node)?;

@@ -9,18 +9,20 @@
 //! nothing is plugged into. Such a device would prove a node off that still runs. A reading of "off" counts as wrong
 //! only if the same boot answers a heartbeat that was sent after the reading.
 //!
-//! Input: the devices of the target, the time, heartbeats. Output: [`Effect::CheckDevice`], and a command when the verdict
-//! about a device changes. Only this node knows when it last checked a device: to share that, every check would need an
-//! entry in the log.
+//! Input: the devices of the target, the time, heartbeats. Output: [`Effect::CheckDevice`], and a command when the
+//! verdict about a device changes. Only this node knows when it last checked a device: to share that, every check would
+//! need an entry in the log.
 //!
 //! Invariants:
 //! - only a few checks run at a time;
 //! - no check runs while a fencing attempt uses the device, because many controllers accept only one session;
 //! - a boot that may not act checks nothing.
 
-use crate::node::ProposalTag;
-use crate::{ContactSnapshot, Effect, Node};
-use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId};
+use crate::Effect;
+use crate::context::Context;
+use crate::output::Output;
+use crate::proposals::ProposalTag;
+use hafen_model::{BootId, DeviceId, Digest, FencingDevice, NodeId, Spec};
 use hafen_state::node_local::{DeviceAnswer, DeviceAnswers, DeviceCheckResult, PowerReading};
 use hafen_state::{Command, DeviceVerdict, Membership, SECTIONS_LEVEL, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,8 +41,14 @@ pub(crate) struct DeviceChecks {
     devices: BTreeMap<DeviceId, DeviceSchedule>,
     /// The number of checks that have ended.
     finished_count: u64,
-    /// The spec for which `devices` was made, and whether this node was leaving then.
-    scheduled_for: Option<(Digest, bool)>,
+    scheduled_for: Option<ScheduleInputs>,
+}
+
+/// What decides which devices this node checks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ScheduleInputs {
+    spec: Digest,
+    is_leaving: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -56,16 +64,23 @@ struct DeviceSchedule {
     /// The number of checks that have begun. The targets take turns.
     started_count: usize,
     running_check: Option<PowerCheck>,
-    /// The device read "off" for a node that was online. That is wrong if this boot answers the heartbeat with this
-    /// number or a later one.
-    unconfirmed_off: Option<(PowerCheck, u64)>,
+    unconfirmed_off: Option<UnconfirmedOff>,
     results: BTreeMap<NodeId, PowerCheckResult>,
     last_check: Option<DeviceCheckResult>,
     /// How long its quickest reading of "on" took.
     fastest_check: Duration,
 }
 
-/// The node that a check asks about.
+/// A device read "off" for a node that was online.
+#[derive(Debug, Clone)]
+struct UnconfirmedOff {
+    check: PowerCheck,
+    /// The reading is wrong if the checked boot echoes the heartbeat with this number or a later one. None: the next
+    /// step sets it.
+    nonce: Option<u64>,
+}
+
+/// One request for the power state of a node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PowerCheck {
     target: NodeId,
@@ -73,7 +88,7 @@ struct PowerCheck {
     boot: Option<BootId>,
     started_ms: u64,
     started_at: Duration,
-    /// The check is an early look at a silent node.
+    /// Whether this is an early power check of a silent node.
     is_early: bool,
 }
 
@@ -84,149 +99,31 @@ struct PowerCheckResult {
     answer: DeviceAnswer,
 }
 
-impl DeviceSchedule {
-    fn is_idle(&self) -> bool {
-        self.running_check.is_none() && self.unconfirmed_off.is_none() && self.config_problem.is_none()
-    }
-
-    /// An online node whose current boot the device was not yet asked about.
-    fn unchecked_target(&self, state: &State) -> Option<&NodeId> {
-        self.targets.iter().find(|target| {
-            let boot = online_boot(state, target);
-            boot.is_some() && self.results.get(*target).map(|result| &result.boot) != Some(&boot)
-        })
-    }
-
-    /// The worst verdict for any of the device's nodes. Verdicts from boots that are over do not count.
-    fn verdict(&self, state: &State) -> Option<DeviceVerdict> {
-        if let Some(reason) = &self.config_problem {
-            return Some(DeviceVerdict::Distrusted(reason.clone()));
-        }
-        let is_current = |(target, result): &(&NodeId, &PowerCheckResult)| match &result.boot {
-            Some(boot) => state.nodes.get(*target).is_some_and(|node| {
-                node.incarnation.boot == *boot && !matches!(node.membership, Membership::Fenced | Membership::Left)
-            }),
-            None => true,
-        };
-        let severity = |verdict: &&DeviceVerdict| match verdict {
-            DeviceVerdict::Usable => 0,
-            DeviceVerdict::Unusable(_) => 1,
-            DeviceVerdict::Distrusted(_) => 2,
-        };
-        let verdicts = self.results.iter().filter(is_current).map(|(_, result)| &result.answer.verdict);
-        verdicts.max_by_key(severity).cloned().or_else(|| self.last_check.is_some().then_some(DeviceVerdict::Usable))
-    }
-
-    fn record_verdict(&mut self, check: PowerCheck, verdict: DeviceVerdict, now: Duration, wall_ms: u64) {
-        let error = match &verdict {
-            DeviceVerdict::Usable => None,
-            DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason) => Some(reason.clone()),
-        };
-        self.next_check_at =
-            now + if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
-        self.last_check = Some(DeviceCheckResult { at_ms: wall_ms, error });
-        let answer = DeviceAnswer { began_ms: check.started_ms, verdict };
-        self.results.insert(check.target, PowerCheckResult { boot: check.boot, answer });
-    }
-
-    /// Whether the device reads "on" for every online node, and nobody is silent: a silent node may be the one for which
-    /// it reads "off" although that node runs.
-    fn reads_all_on(&self, state: &State) -> bool {
-        let reads_correctly = |target: &NodeId| match state.nodes.get(target).map(|node| node.membership) {
-            Some(Membership::Online) => self.results.get(target).is_some_and(|result| {
-                result.boot == online_boot(state, target) && result.answer.verdict == DeviceVerdict::Usable
-            }),
-            Some(Membership::Joining | Membership::Suspect) => false,
-            Some(Membership::Fenced | Membership::Left) | None => true,
-        };
-        self.targets.iter().any(|target| online_boot(state, target).is_some())
-            && self.targets.iter().all(reads_correctly)
-    }
-
-    /// Takes a reading of "off" for a node that may really be off. A distrusted device stays distrusted.
-    fn record_off_reading(&mut self, check: PowerCheck, now: Duration, wall_ms: u64) {
-        match self.results.get(&check.target).cloned() {
-            Some(PowerCheckResult {
-                boot,
-                answer: DeviceAnswer { verdict: verdict @ DeviceVerdict::Distrusted(_), .. },
-            }) => {
-                self.record_verdict(PowerCheck { boot, ..check }, verdict, now, wall_ms);
-            }
-            // The reading says nothing about a boot that runs.
-            Some(_) | None => {
-                self.record_verdict(PowerCheck { boot: None, ..check }, DeviceVerdict::Usable, now, wall_ms)
-            }
-        }
-    }
-
-    /// Decides about a reading of "off" for an online node, as soon as that is possible. The device is distrusted only
-    /// if that boot is still alive.
-    fn resolve_off_reading(&mut self, state: &State, contacts: &ContactSnapshot, now: Duration, wall_ms: u64) -> bool {
-        let Some((check, seq)) = self.unconfirmed_off.clone() else { return false };
-        let Some(boot) = check.boot.clone() else { return false };
-        if online_boot(state, &check.target).as_ref() != Some(&boot) {
-            // The node was off, or is about to be.
-            self.unconfirmed_off = None;
-            self.record_off_reading(check, now, wall_ms);
-        } else if contacts.has_echoed(&check.target, &boot, seq) {
-            self.unconfirmed_off = None;
-            let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);
-            self.record_verdict(check, DeviceVerdict::Distrusted(reason), now, wall_ms);
-        } else {
-            return false;
-        }
-        true
-    }
-}
-
-/// The current boot of a node, if the node is online.
-fn online_boot(state: &State, node: &NodeId) -> Option<BootId> {
-    let node = state.nodes.get(node).filter(|node| node.membership == Membership::Online)?;
-    Some(node.incarnation.boot.clone())
-}
-
-/// Whether a fencing attempt uses a device.
-fn is_used_for_fencing(state: &State, device: &DeviceId) -> bool {
-    state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
-}
-
 impl DeviceChecks {
-    /// Asks the devices of this node, or of all nodes, as soon as they are free.
-    pub fn request_checks(&mut self, node: Option<&NodeId>) {
-        for schedule in self.devices.values_mut() {
-            let targets = schedule.targets.iter().filter(|target| node.is_none_or(|node| *target == node));
-            schedule.requested_targets.extend(targets.cloned());
+    /// The results of the last checks. Empty until the first one has ended.
+    pub fn last_results(&self) -> BTreeMap<DeviceId, DeviceCheckResult> {
+        let mut results = BTreeMap::new();
+        for (name, schedule) in &self.devices {
+            if let Some(result) = &schedule.last_check {
+                results.insert(name.clone(), result.clone());
+            }
         }
+        results
     }
 
-    /// The node that a device is being asked about, if that is an early look.
-    pub fn early_check_target(&self, device: &DeviceId) -> Option<&NodeId> {
-        self.devices.get(device)?.running_check.as_ref().filter(|check| check.is_early).map(|check| &check.target)
+    /// The last answer of each device about each of its nodes.
+    pub fn last_answers(&self) -> DeviceAnswers {
+        let mut answers = DeviceAnswers::new();
+        for (name, schedule) in &self.devices {
+            for (target, result) in &schedule.results {
+                answers.insert((name.clone(), target.clone()), result.answer.clone());
+            }
+        }
+        answers
     }
 
-    /// Takes the result of a check.
-    pub fn on_check_finished(&mut self, device: &DeviceId, reading: PowerReading, now: Duration, wall_ms: u64) {
-        let Some(schedule) = self.devices.get_mut(device) else { return };
-        let Some(check) = schedule.running_check.take() else { return };
-        self.finished_count += 1;
-        let verdict = match reading {
-            PowerReading::On => {
-                schedule.fastest_check = schedule.fastest_check.min(now.saturating_sub(check.started_at));
-                DeviceVerdict::Usable
-            }
-            // The device answered. Wait until it is known whether the node runs.
-            PowerReading::Off if check.boot.is_some() => {
-                schedule.unconfirmed_off = Some((check, u64::MAX));
-                return;
-            }
-            PowerReading::Off => {
-                return schedule.record_off_reading(check, now, wall_ms);
-            }
-            // The fault that silenced the node may have hit its device too. A fencing attempt will tell.
-            PowerReading::Failed(_) if check.is_early => return,
-            PowerReading::Failed(reason) => DeviceVerdict::Unusable(reason),
-        };
-        schedule.record_verdict(check, verdict, now, wall_ms);
+    pub fn finished_count(&self) -> u64 {
+        self.finished_count
     }
 
     /// When the next check is due. Checks that are already due wait for something else, and that event begins them.
@@ -238,239 +135,392 @@ impl DeviceChecks {
             .filter(|next_check_at| *next_check_at > now)
             .min()
     }
-}
 
-impl Node {
-    /// The results of this node's last checks. Empty until the first one has ended.
-    pub fn checked(&self) -> BTreeMap<DeviceId, DeviceCheckResult> {
-        let last_check_of =
-            |(name, schedule): (&DeviceId, &DeviceSchedule)| Some((name.clone(), schedule.last_check.clone()?));
-        self.device_checks.devices.iter().filter_map(last_check_of).collect()
-    }
-
-    /// The last answers of the devices.
-    pub fn device_answers(&self) -> DeviceAnswers {
-        let answers_of = |(name, schedule): (&DeviceId, &DeviceSchedule)| -> DeviceAnswers {
-            let results = schedule.results.iter();
-            results.map(|(target, result)| ((name.clone(), target.clone()), result.answer.clone())).collect()
-        };
-        self.device_checks.devices.iter().flat_map(answers_of).collect()
-    }
-
-    /// The number of checks that have ended. If it has changed, [`Node::checked`] has too.
-    pub fn checks_ended(&self) -> u64 {
-        self.device_checks.finished_count
-    }
-
-    pub(crate) fn run_device_checks(&mut self) {
-        self.schedule_device_checks();
-        self.resolve_off_readings();
-        let now = self.now;
-        let mut running_count =
-            self.device_checks.devices.values().filter(|schedule| schedule.running_check.is_some()).count();
-        for (name, schedule) in &mut self.device_checks.devices {
-            let is_due = schedule.next_check_at <= now || !schedule.requested_targets.is_empty();
-            if !schedule.is_idle()
-                || !is_due
-                || running_count >= MAX_CONCURRENT_CHECKS
-                || is_used_for_fencing(&self.state, name)
-            {
-                continue;
-            }
-            let next_in_turn = schedule.targets.get(schedule.started_count % schedule.targets.len().max(1));
-            let requested = schedule.requested_targets.first();
-            let Some(target) = requested.or_else(|| schedule.unchecked_target(&self.state)).or(next_in_turn).cloned()
-            else {
-                continue;
-            };
-            schedule.requested_targets.remove(&target);
-            let boot = online_boot(&self.state, &target);
-            schedule.running_check = Some(PowerCheck {
-                target: target.clone(),
-                boot,
-                started_ms: self.wall_ms,
-                started_at: now,
-                is_early: false,
-            });
-            schedule.started_count += 1;
-            running_count += 1;
-            self.effects.push(Effect::CheckDevice { name: name.clone(), device: schedule.device.clone(), target });
+    /// Asks the devices of this node, or of all nodes, as soon as they are free.
+    pub fn request_checks(&mut self, node: Option<&NodeId>) {
+        for schedule in self.devices.values_mut() {
+            let targets = schedule.targets.iter().filter(|target| node.is_none_or(|node| *target == node));
+            schedule.requested_targets.extend(targets.cloned());
         }
-        self.report_device_verdicts();
     }
 
-    /// Begins an early look, if the device is free and has read "on" for this boot. Its answer must be expected `within`
-    /// the given time, or it would be in the way of the fencing attempt. Returns whether the device was asked.
-    pub(crate) fn start_early_check(&mut self, name: &DeviceId, target: &NodeId, within: Duration) -> bool {
-        let Some(schedule) = self.device_checks.devices.get_mut(name) else { return false };
-        let boot = online_boot(&self.state, target);
-        let last_result = schedule.results.get(target);
-        let has_read_on =
-            last_result.is_some_and(|result| result.boot == boot && result.answer.verdict == DeviceVerdict::Usable);
-        if !has_read_on
+    /// The node that a device is being asked about, if that is an early power check.
+    pub fn early_check_target(&self, device: &DeviceId) -> Option<&NodeId> {
+        let check = self.devices.get(device)?.running_check.as_ref()?;
+        if check.is_early { Some(&check.target) } else { None }
+    }
+
+    pub fn on_check_finished(&mut self, cx: &Context, device: &DeviceId, reading: PowerReading) {
+        let Some(schedule) = self.devices.get_mut(device) else { return };
+        let Some(check) = schedule.running_check.take() else { return };
+        self.finished_count += 1;
+        match reading {
+            PowerReading::On => {
+                schedule.fastest_check = schedule.fastest_check.min(cx.elapsed(check.started_at));
+                schedule.record_verdict(cx, check, DeviceVerdict::Usable);
+            }
+            // The verdict must wait until it is known whether the node runs.
+            PowerReading::Off if check.boot.is_some() => {
+                schedule.unconfirmed_off = Some(UnconfirmedOff { check, nonce: None })
+            }
+            PowerReading::Off => schedule.record_off_reading(cx, check),
+            // The fault that silenced the node may have hit its device too. A fencing attempt will show that.
+            PowerReading::Failed(_) if check.is_early => {}
+            PowerReading::Failed(reason) => schedule.record_verdict(cx, check, DeviceVerdict::Unusable(reason)),
+        }
+    }
+
+    /// Starts the checks that are due, and proposes the verdicts that differ from the agreed ones.
+    pub fn run(&mut self, cx: &Context, out: &mut Output) {
+        self.update_schedules(cx);
+        for (name, schedule) in &mut self.devices {
+            if schedule.resolve_off_reading(cx) {
+                self.finished_count += 1;
+            }
+            // A boot that the device was not asked about brings the next check forward.
+            if schedule.last_check.is_some() && schedule.unchecked_target(&cx.state).is_some() {
+                let delay = first_check_delay(cx.node(), name, &schedule.device);
+                schedule.next_check_at = schedule.next_check_at.min(cx.now + delay);
+            }
+        }
+        self.start_due_checks(cx, out);
+        for (device, verdict) in self.verdicts(cx) {
+            if self.differs_from_agreed(cx, &device, &verdict) {
+                out.propose_once(ProposalTag::DeviceCheck(device.clone()), verdict_command(cx, device, verdict));
+            }
+        }
+    }
+
+    /// Begins an early power check, if the device is free and has read "on" for this boot. Its answer must be expected
+    /// `within` the given time, or it would be in the way of the fencing attempt. Returns whether the device was asked.
+    pub fn start_early_check(
+        &mut self,
+        cx: &Context,
+        name: &DeviceId,
+        target: &NodeId,
+        within: Duration,
+        out: &mut Output,
+    ) -> bool {
+        let Some(schedule) = self.devices.get_mut(name) else { return false };
+        if !schedule.has_read_on(&cx.state, target)
             || !schedule.is_idle()
             || schedule.fastest_check > within
-            || is_used_for_fencing(&self.state, name)
+            || is_used_for_fencing(&cx.state, name)
         {
             return false;
         }
-        let (started_ms, started_at) = (self.wall_ms, self.now);
-        schedule.running_check =
-            Some(PowerCheck { target: target.clone(), boot, started_ms, started_at, is_early: true });
+        schedule.running_check = Some(PowerCheck { is_early: true, ..PowerCheck::new(cx, target) });
         let device = FencingDevice { timeout: within, retries: 0, ..schedule.device.clone() };
-        self.effects.push(Effect::CheckDevice { name: name.clone(), device, target: target.clone() });
+        out.emit(Effect::CheckDevice { name: name.clone(), device, target: target.clone() });
         true
     }
 
-    /// Compares readings of "off" with heartbeats. Also brings a check forward if a node has a boot that the device was
-    /// not asked about.
-    fn resolve_off_readings(&mut self) {
-        let future_seq = self.contacts.future_seq();
-        for (name, schedule) in &mut self.device_checks.devices {
-            if let Some((_, seq)) = schedule.unconfirmed_off.as_mut().filter(|(_, seq)| *seq == u64::MAX) {
-                *seq = future_seq;
+    fn start_due_checks(&mut self, cx: &Context, out: &mut Output) {
+        let mut running_count = self.devices.values().filter(|schedule| schedule.running_check.is_some()).count();
+        for (name, schedule) in &mut self.devices {
+            if running_count >= MAX_CONCURRENT_CHECKS {
+                break;
             }
-            if schedule.resolve_off_reading(&self.state, &self.contacts, self.now, self.wall_ms) {
-                self.device_checks.finished_count += 1;
+            let is_due = schedule.next_check_at <= cx.now || !schedule.requested_targets.is_empty();
+            if !is_due || !schedule.is_idle() || is_used_for_fencing(&cx.state, name) {
+                continue;
             }
-            if schedule.last_check.is_some() && schedule.unchecked_target(&self.state).is_some() {
-                let delay = Self::first_check_delay(&self.config.node, name, &schedule.device);
-                schedule.next_check_at = schedule.next_check_at.min(self.now + delay);
-            }
+            let Some(target) = schedule.next_target(&cx.state).cloned() else { continue };
+            schedule.requested_targets.remove(&target);
+            schedule.running_check = Some(PowerCheck::new(cx, &target));
+            schedule.started_count += 1;
+            running_count += 1;
+            out.emit(Effect::CheckDevice { name: name.clone(), device: schedule.device.clone(), target });
         }
     }
 
-    /// Takes the devices of a new commit. Devices that have not changed keep their schedule.
-    fn schedule_device_checks(&mut self) {
-        let spec = self.state.target.as_ref().map_or_else(Digest::default, |target| target.spec);
-        let scheduled_for = Some((spec, self.is_leaving()));
-        if self.device_checks.scheduled_for == scheduled_for {
+    /// Adopts the devices of a new commit. Devices that have not changed keep their schedule.
+    fn update_schedules(&mut self, cx: &Context) {
+        let spec = cx.state.target.as_ref().map_or_else(Digest::default, |target| target.spec);
+        let inputs = ScheduleInputs { spec, is_leaving: cx.is_leaving() };
+        if self.scheduled_for == Some(inputs) {
             return;
         }
-        self.device_checks.scheduled_for = scheduled_for;
-        let to_check = if self.is_leaving() { BTreeMap::new() } else { self.devices_to_check() };
-        let config_problems = self.state.spec().map(|spec| spec.unproven_devices()).unwrap_or_default();
-        self.device_checks
-            .devices
-            .retain(|name, schedule| to_check.get(name).is_some_and(|(_, device)| *device == schedule.device));
-        for (name, (targets, device)) in to_check {
-            let next_check_at = self.now + Self::first_check_delay(&self.config.node, &name, &device);
-            let config_problem = config_problems.get(&name).cloned();
-            let schedule = self.device_checks.devices.entry(name).or_insert_with(|| DeviceSchedule {
-                device,
-                targets: Vec::new(),
-                config_problem: None,
-                next_check_at,
-                requested_targets: BTreeSet::new(),
-                started_count: 0,
-                running_check: None,
-                unconfirmed_off: None,
-                results: BTreeMap::new(),
-                last_check: None,
-                fastest_check: Duration::MAX,
-            });
-            schedule.results.retain(|target, _| targets.contains(target));
-            schedule.requested_targets.retain(|target| targets.contains(target));
-            (schedule.targets, schedule.config_problem) = (targets, config_problem);
+        self.scheduled_for = Some(inputs);
+        let mut previous = std::mem::take(&mut self.devices);
+        let Some(spec) = cx.state.spec() else { return };
+        if cx.is_leaving() || !spec.cluster.fencing.enabled {
+            return;
         }
-    }
-
-    /// Proposes verdicts that differ from the agreed ones.
-    fn report_device_verdicts(&mut self) {
-        let has_sections_level = self.state.feature_level >= SECTIONS_LEVEL;
-        for (device, verdict) in self.changed_device_verdicts() {
-            let (node, incarnation) = (self.config.node.clone(), self.config.incarnation.clone());
-            let tag = ProposalTag::DeviceCheck(device.clone());
-            let command = match (has_sections_level, verdict) {
-                (true, verdict) => Command::JudgeDevice { node, incarnation, device, verdict },
-                (false, DeviceVerdict::Usable) => Command::DeviceChecked { node, incarnation, device, error: None },
-                (false, DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason)) => {
-                    Command::DeviceChecked { node, incarnation, device, error: Some(reason) }
+        let config_problems = spec.unproven_devices();
+        for (name, targets) in targets_by_device(spec, cx.node()) {
+            let Some(device) = spec.devices.get(name) else { continue };
+            if device.is_watchdog() || device.check.is_zero() {
+                continue;
+            }
+            let mut schedule = match previous.remove(name) {
+                Some(schedule) if schedule.device == *device => schedule,
+                Some(_) | None => {
+                    DeviceSchedule::new(device.clone(), cx.now + first_check_delay(cx.node(), name, device))
                 }
             };
-            self.propose_once(tag, command);
+            schedule.results.retain(|target, _| targets.contains(target));
+            schedule.requested_targets.retain(|target| targets.contains(target));
+            schedule.targets = targets;
+            schedule.config_problem = config_problems.get(name).cloned();
+            self.devices.insert(name.clone(), schedule);
         }
     }
 
-    /// The verdicts of this node that differ from the agreed ones. If a device is not checked any more, its bad verdict
-    /// is withdrawn. If it was not checked again yet, the agreed verdict stays. A device that read "off" for a running
-    /// node is trusted again only when it reads "on", whoever saw that.
-    fn changed_device_verdicts(&self) -> Vec<(DeviceId, DeviceVerdict)> {
-        let (state, me) = (&self.state, &self.config.node);
-        let is_bad = |name: &DeviceId| state.nodes.get(me).is_some_and(|node| node.bad_devices.contains_key(name));
-        let is_distrusted =
-            |name: &DeviceId| state.distrusted_devices.get(me).is_some_and(|devices| devices.contains_key(name));
-        let has_sections_level = state.feature_level >= SECTIONS_LEVEL;
-        let has_changed = |(name, verdict): &(DeviceId, DeviceVerdict)| match verdict {
-            DeviceVerdict::Usable if is_distrusted(name) || self.may_clear_absent_distrust(name) => {
-                let schedule = self.device_checks.devices.get(name);
-                schedule.map_or(!self.is_leaving(), |schedule| schedule.reads_all_on(state))
+    /// The verdicts of this node. A device that is not checked any more counts as usable, so that its bad verdict is
+    /// withdrawn. A device that was not checked again yet has no verdict, so that the agreed one stays.
+    fn verdicts(&self, cx: &Context) -> BTreeMap<DeviceId, DeviceVerdict> {
+        let mut verdicts = BTreeMap::new();
+        let unusable = cx.own_node().into_iter().flat_map(|node| node.bad_devices.keys());
+        let distrusted = cx.state.distrusted_devices.values().flat_map(BTreeMap::keys);
+        let withdrawable = distrusted.filter(|name| is_distrusted_here(cx, name) || is_never_checked(cx, name));
+        for name in unusable.chain(withdrawable) {
+            if !self.devices.contains_key(name) {
+                verdicts.insert(name.clone(), DeviceVerdict::Usable);
             }
-            DeviceVerdict::Usable => is_bad(name),
-            DeviceVerdict::Distrusted(_) if has_sections_level => !is_distrusted(name),
-            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => !is_bad(name),
-        };
-        let bad_devices = state.nodes.get(me).into_iter().flat_map(|node| node.bad_devices.keys());
-        let distrusted = state.distrusted_devices.values().flat_map(BTreeMap::keys);
-        let no_longer_checked =
-            bad_devices.chain(distrusted.filter(|name| is_distrusted(name) || self.is_unchecked(name)));
-        let no_longer_checked = no_longer_checked.filter(|name| !self.device_checks.devices.contains_key(*name));
-        let mut verdicts: BTreeMap<DeviceId, DeviceVerdict> =
-            no_longer_checked.map(|name| (name.clone(), DeviceVerdict::Usable)).collect();
-        let verdict_of =
-            |(name, schedule): (&DeviceId, &DeviceSchedule)| Some((name.clone(), schedule.verdict(state)?));
-        verdicts.extend(self.device_checks.devices.iter().filter_map(verdict_of));
-        verdicts.into_iter().filter(has_changed).collect()
+        }
+        for (name, schedule) in &self.devices {
+            if let Some(verdict) = schedule.verdict(&cx.state) {
+                verdicts.insert(name.clone(), verdict);
+            }
+        }
+        verdicts
     }
 
-    /// Whether only nodes that are gone distrust a device, and this node can tell whether they still would. It cannot
-    /// ask a device about itself.
-    fn may_clear_absent_distrust(&self, device: &DeviceId) -> bool {
-        let node = self.state.spec().and_then(|spec| spec.nodes.get(&self.config.node));
-        let fences_this_node =
-            node.is_some_and(|node| node.fencing.iter().flatten().any(|own_device| own_device == device));
-        !fences_this_node && self.state.absent_distrusting_nodes(device).next().is_some()
-    }
-
-    /// Whether no node checks a device, because git does not have it or says so.
-    fn is_unchecked(&self, device: &DeviceId) -> bool {
-        let document = self.state.spec().and_then(|spec| spec.devices.get(device));
-        document.is_none_or(|device| device.check.is_zero())
-    }
-
-    /// The fencing devices of the other nodes, each with the nodes that it can switch off.
-    fn devices_to_check(&self) -> BTreeMap<DeviceId, (Vec<NodeId>, FencingDevice)> {
-        let Some(spec) = self.state.spec().filter(|spec| spec.cluster.fencing.enabled) else { return BTreeMap::new() };
-        let mut to_check: BTreeMap<DeviceId, (Vec<NodeId>, FencingDevice)> = BTreeMap::new();
-        for (target, node) in spec.nodes.iter().filter(|(target, _)| **target != self.config.node) {
-            for name in node.fencing.iter().flatten() {
-                let Some(device) = spec.devices.get(name) else { continue };
-                if !device.is_watchdog() && !device.check.is_zero() {
-                    let (targets, _) = to_check.entry(name.clone()).or_insert_with(|| (Vec::new(), device.clone()));
-                    if !targets.contains(target) {
-                        targets.push(target.clone());
-                    }
+    /// Whether a verdict must be proposed. A device that read "off" for a running node is trusted again only when it
+    /// reads "on", whichever node saw the wrong reading.
+    fn differs_from_agreed(&self, cx: &Context, name: &DeviceId, verdict: &DeviceVerdict) -> bool {
+        let is_agreed_unusable = cx.own_node().is_some_and(|node| node.bad_devices.contains_key(name));
+        match verdict {
+            DeviceVerdict::Usable if is_distrusted_here(cx, name) || may_clear_absent_distrust(cx, name) => {
+                match self.devices.get(name) {
+                    Some(schedule) => schedule.reads_all_on(&cx.state),
+                    None => !cx.is_leaving(),
                 }
             }
+            DeviceVerdict::Usable => is_agreed_unusable,
+            DeviceVerdict::Distrusted(_) if cx.state.feature_level >= SECTIONS_LEVEL => !is_distrusted_here(cx, name),
+            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => !is_agreed_unusable,
         }
-        to_check
+    }
+}
+
+impl PowerCheck {
+    fn new(cx: &Context, target: &NodeId) -> Self {
+        Self {
+            target: target.clone(),
+            boot: online_boot(&cx.state, target).cloned(),
+            started_ms: cx.wall_ms,
+            started_at: cx.now,
+            is_early: false,
+        }
+    }
+}
+
+impl DeviceSchedule {
+    fn new(device: FencingDevice, next_check_at: Duration) -> Self {
+        Self {
+            device,
+            targets: Vec::new(),
+            config_problem: None,
+            next_check_at,
+            requested_targets: BTreeSet::new(),
+            started_count: 0,
+            running_check: None,
+            unconfirmed_off: None,
+            results: BTreeMap::new(),
+            last_check: None,
+            fastest_check: Duration::MAX,
+        }
     }
 
-    /// The time until the first check. It depends only on the names of the node and the device.
-    fn first_check_delay(node: &NodeId, device: &DeviceId, document: &FencingDevice) -> Duration {
-        let text = format!("{node} {device}");
-        let hash = text
-            .bytes()
-            .fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3));
-        let max_delay = MAX_FIRST_CHECK_DELAY.min(document.check);
-        max_delay.mul_f64((hash >> 32) as f64 / f64::from(u32::MAX))
+    fn is_idle(&self) -> bool {
+        self.running_check.is_none() && self.unconfirmed_off.is_none() && self.config_problem.is_none()
     }
+
+    /// The node that the next check asks about: one that an operator named, one with a new boot, or the next in turn.
+    fn next_target(&self, state: &State) -> Option<&NodeId> {
+        let next_in_turn = self.targets.get(self.started_count % self.targets.len().max(1));
+        self.requested_targets.first().or_else(|| self.unchecked_target(state)).or(next_in_turn)
+    }
+
+    /// An online node whose current boot the device was not yet asked about.
+    fn unchecked_target(&self, state: &State) -> Option<&NodeId> {
+        self.targets.iter().find(|target| {
+            let Some(boot) = online_boot(state, target) else { return false };
+            self.results.get(*target).is_none_or(|result| result.boot.as_ref() != Some(boot))
+        })
+    }
+
+    /// The worst verdict for any of the device's nodes. Verdicts from boots that are over do not count.
+    fn verdict(&self, state: &State) -> Option<DeviceVerdict> {
+        if let Some(reason) = &self.config_problem {
+            return Some(DeviceVerdict::Distrusted(reason.clone()));
+        }
+        let current = self.results.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
+        let worst = current.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| severity(verdict));
+        match worst {
+            Some(verdict) => Some(verdict.clone()),
+            None if self.last_check.is_some() => Some(DeviceVerdict::Usable),
+            None => None,
+        }
+    }
+
+    /// Whether the last check of a node was about its current boot, and found the device usable.
+    fn has_read_on(&self, state: &State, target: &NodeId) -> bool {
+        let Some(result) = self.results.get(target) else { return false };
+        result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == DeviceVerdict::Usable
+    }
+
+    /// Whether the device reads "on" for every online node, and no node is silent: a silent node may be the one for
+    /// which it reads "off" although that node runs.
+    fn reads_all_on(&self, state: &State) -> bool {
+        let mut has_online_target = false;
+        for target in &self.targets {
+            let Some(node) = state.nodes.get(target) else { continue };
+            match node.membership {
+                Membership::Online if self.has_read_on(state, target) => has_online_target = true,
+                Membership::Online | Membership::Joining | Membership::Suspect => return false,
+                Membership::Fenced | Membership::Left => {}
+            }
+        }
+        has_online_target
+    }
+
+    fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: DeviceVerdict) {
+        let error = error_of(&verdict);
+        let interval = if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
+        self.next_check_at = cx.now + interval;
+        self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
+        let answer = DeviceAnswer { began_ms: check.started_ms, verdict };
+        self.results.insert(check.target, PowerCheckResult { boot: check.boot, answer });
+    }
+
+    /// Records a reading of "off" for a node that may really be off. A distrusted device stays distrusted.
+    fn record_off_reading(&mut self, cx: &Context, check: PowerCheck) {
+        if let Some(previous) = self.results.get(&check.target).cloned()
+            && matches!(previous.answer.verdict, DeviceVerdict::Distrusted(_))
+        {
+            self.record_verdict(cx, PowerCheck { boot: previous.boot, ..check }, previous.answer.verdict);
+        } else {
+            // The reading says nothing about a boot that runs.
+            self.record_verdict(cx, PowerCheck { boot: None, ..check }, DeviceVerdict::Usable);
+        }
+    }
+
+    /// Decides about a reading of "off" for an online node, as soon as that is possible. The device is distrusted only
+    /// if that boot is still alive. Returns whether a decision was made.
+    fn resolve_off_reading(&mut self, cx: &Context) -> bool {
+        let Some(unconfirmed) = &mut self.unconfirmed_off else { return false };
+        let nonce = *unconfirmed.nonce.get_or_insert(cx.contacts.future_seq());
+        let check = unconfirmed.check.clone();
+        let Some(boot) = &check.boot else { return false };
+        if online_boot(&cx.state, &check.target) != Some(boot) {
+            // The node was off, or is about to be.
+            self.record_off_reading(cx, check);
+        } else if cx.contacts.has_echoed(&check.target, boot, nonce) {
+            let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);
+            self.record_verdict(cx, check, DeviceVerdict::Distrusted(reason));
+        } else {
+            return false;
+        }
+        self.unconfirmed_off = None;
+        true
+    }
+}
+
+impl PowerCheckResult {
+    fn is_from_ended_boot(&self, state: &State, target: &NodeId) -> bool {
+        let Some(boot) = &self.boot else { return false };
+        let Some(node) = state.nodes.get(target) else { return true };
+        node.incarnation.boot != *boot || matches!(node.membership, Membership::Fenced | Membership::Left)
+    }
+}
+
+fn severity(verdict: &DeviceVerdict) -> u8 {
+    match verdict {
+        DeviceVerdict::Usable => 0,
+        DeviceVerdict::Unusable(_) => 1,
+        DeviceVerdict::Distrusted(_) => 2,
+    }
+}
+
+fn error_of(verdict: &DeviceVerdict) -> Option<String> {
+    match verdict {
+        DeviceVerdict::Usable => None,
+        DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason) => Some(reason.clone()),
+    }
+}
+
+/// The command for a verdict. Older versions only know whether a check has failed.
+fn verdict_command(cx: &Context, device: DeviceId, verdict: DeviceVerdict) -> Command {
+    let node = cx.node().clone();
+    let incarnation = cx.incarnation().clone();
+    if cx.state.feature_level >= SECTIONS_LEVEL {
+        Command::JudgeDevice { node, incarnation, device, verdict }
+    } else {
+        Command::DeviceChecked { node, incarnation, device, error: error_of(&verdict) }
+    }
+}
+
+/// The current boot of a node, if the node is online.
+fn online_boot<'a>(state: &'a State, node: &NodeId) -> Option<&'a BootId> {
+    let node = state.nodes.get(node).filter(|node| node.membership == Membership::Online)?;
+    Some(&node.incarnation.boot)
+}
+
+/// Whether a fencing attempt uses a device.
+fn is_used_for_fencing(state: &State, device: &DeviceId) -> bool {
+    state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
+}
+
+/// Whether the state says that this node distrusts a device.
+fn is_distrusted_here(cx: &Context, device: &DeviceId) -> bool {
+    cx.state.distrusted_devices.get(cx.node()).is_some_and(|devices| devices.contains_key(device))
+}
+
+/// Whether only nodes that are gone distrust a device, and this node can tell whether they still would. It cannot ask a
+/// device about itself.
+fn may_clear_absent_distrust(cx: &Context, device: &DeviceId) -> bool {
+    let node = cx.state.spec().and_then(|spec| spec.nodes.get(cx.node()));
+    let fences_this_node = node.is_some_and(|node| node.fencing.iter().any(|level| level.contains(device)));
+    !fences_this_node && cx.state.absent_distrusting_nodes(device).next().is_some()
+}
+
+/// Whether no node checks a device, because the target does not have it or switches its checks off.
+fn is_never_checked(cx: &Context, device: &DeviceId) -> bool {
+    let document = cx.state.spec().and_then(|spec| spec.devices.get(device));
+    document.is_none_or(|device| device.check.is_zero())
+}
+
+/// The fencing devices of all nodes but `own_node`, each with the nodes that it can switch off.
+fn targets_by_device<'a>(spec: &'a Spec, own_node: &NodeId) -> BTreeMap<&'a DeviceId, Vec<NodeId>> {
+    let mut targets_by_device: BTreeMap<&DeviceId, Vec<NodeId>> = BTreeMap::new();
+    for (target, node) in spec.nodes.iter().filter(|(target, _)| *target != own_node) {
+        for device in node.fencing.iter().flatten() {
+            let targets = targets_by_device.entry(device).or_default();
+            if !targets.contains(target) {
+                targets.push(target.clone());
+            }
+        }
+    }
+    targets_by_device
+}
+
+/// The time until the first check. It depends only on the FNV-1a hash of the names of the node and the device.
+fn first_check_delay(node: &NodeId, name: &DeviceId, device: &FencingDevice) -> Duration {
+    let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
+    for byte in format!("{node} {name}").bytes() {
+        hash = (hash ^ u64::from(byte)).wrapping_mul(0x0000_0100_0000_01b3);
+    }
+    let max_delay = MAX_FIRST_CHECK_DELAY.min(device.check);
+    max_delay.mul_f64((hash >> 32) as f64 / f64::from(u32::MAX))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::{Effect, Event, Node, PeerContact, ReconcilerConfig};
+    use crate::{ContactSnapshot, Effect, Event, Node, PeerContact, ReconcilerConfig};
     use hafen_state::testing::{TestCluster, incarnation};
     use hafen_state::{JoinInfo, State, Target, UnusableDevice};
     use std::sync::Arc;
@@ -698,7 +748,7 @@ mod tests {
         node.step(at, 0, Event::Committed(Arc::new(cluster_state)));
         let effects = node.step(at + MINUTE, 0, Event::Tick);
         assert_eq!(started_checks(&effects).len(), 1);
-        let verdict = |node: &Node| node.device_checks.devices["pdu-n2"].verdict(&node.state);
+        let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
         node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
         assert_eq!(verdict(&node), Some(DeviceVerdict::Distrusted(reason.clone())));
         node.step(at + MINUTE * 3, 0, Event::Tick);

@@ -2,6 +2,7 @@
 
 pub(crate) mod device_checks;
 pub(crate) mod early_power_check;
+pub(crate) mod executor;
 pub(crate) mod fenced_boot;
 pub(crate) mod lease;
 pub(crate) mod rebooted;

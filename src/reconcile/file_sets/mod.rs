@@ -1,377 +1,353 @@
-//! Which set of files this node works on next, and what it reports about its sets.
+//! Which file set this node works on next, and what it reports about its file sets.
 //!
-//! One job runs at a time. A set is looked at when its stamp, its claim or a place that it names changes, and now and
-//! then for secrets that were renewed and files that were edited.
+//! One job runs at a time. A set is checked when its stamp or its claim changes, or when a service moves that its
+//! templates name. It is also checked periodically, to find renewed secrets and files that were edited by hand.
 //!
-//! Invariants: a job never runs together with an action that writes the same files; nothing is probed or started before
-//! its files, and those of the node, were looked at for the present target; the files that a service needs for its stop
-//! stay until its claim has ended.
+//! Invariants:
+//! - a job never runs together with an action that writes the same files;
+//! - nothing is probed or started before its files, and those of the node, were checked for the current target;
+//! - the files that a service needs for its stop stay until its claim has ended.
 
-use crate::node::ProposalTag;
-use crate::{Effect, Node};
+mod actions;
+mod jobs;
+
+pub(crate) use actions::files_for_action;
+
+use crate::Effect;
+use crate::context::Context;
+use crate::ops::ClaimOps;
+use crate::output::Output;
+use crate::proposals::{ProposalTag, Proposals};
 use hafen_files::{FileJobResult, Job, JobKind, ServiceActivity};
-use hafen_model::{
-    ActionFiles, ActionKind, AgentRef, Digest, Epoch, FileSetId, FileStatus, InstanceDefinition, LogIndex, OnChange,
-    ResourceId, Role, ServicePlacements, Spec,
-};
+use hafen_model::{Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements, Spec};
 use hafen_plan::StepKind;
-use hafen_state::{ClaimKey, Command, FileReport, FileReportRecord, InvalidatedBy, NodeFileReport, Phase};
+use hafen_state::{Command, FileReportRecord, InvalidatedBy, NodeFileReport};
+use jobs::{FinishedJob, JobInputs, StartedJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two looks at a set. It grows with the number of sets, so that a node at rest looks at five in a
-/// second, and with the time that the last look took.
+/// The shortest pause between two periodic checks of a set.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// The pause grows with the number of sets, so that an idle node checks at most five sets in a second.
 const CHECK_INTERVAL_PER_SET: Duration = Duration::from_millis(200);
+/// The pause is at least this many times as long as the last check took.
 const IDLE_TO_WORK_RATIO: u32 = 10;
-/// Files follow a service once it has stayed for `QUIET`, at the latest after `PATIENCE`.
+/// After a service has moved, the files that name it are rendered again once it has not moved for this long.
 const MOVE_DEBOUNCE: Duration = Duration::from_secs(1);
+/// If the service keeps moving, they are rendered this long after its first move.
 const MAX_MOVE_DEBOUNCE: Duration = Duration::from_secs(5);
-/// The commands of many nodes are spread over this time, so that they do not all ask the new primary at once.
+/// The `onChange` commands of all nodes are spread over this time, so that they do not contact a new primary at once.
 const RERENDER_SPREAD: Duration = Duration::from_secs(5);
 /// A service must stay up this long with new files. Many start well, and exit when they have read them.
 const TRIAL_DURATION: Duration = Duration::from_secs(3);
-/// A start this soon after a failure is the answer to that failure.
-const RECOVERY_WINDOW_MS: u64 = 60_000;
-/// While sets wait for their first look, reports gather for this long. Each entry of the log costs every node a plan.
+/// While many sets wait for their first check, reports are collected for this long, because each entry of the log costs
+/// every node a plan.
 const REPORT_BATCH_WINDOW: Duration = Duration::from_millis(500);
-/// Fewer waiting sets than this are done in a moment, so nothing gathers for them.
+/// Fewer waiting sets than this are checked in a moment, so their reports are not collected.
 const MIN_SETS_TO_BATCH: usize = 16;
 /// The longest text in a report.
 const MAX_REPORT_CHARS: usize = 600;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct FileSetScheduler {
+pub(crate) struct FileSetScheduler {
     /// The sets that are on this node or belong here, each with its last job.
-    last_jobs: BTreeMap<FileSetId, Option<FinishedFileJob>>,
-    running_job: Option<(FileSetId, StartedFileJob)>,
-    /// The state from which `places` and the keys of `all` come.
+    last_jobs: BTreeMap<FileSetId, Option<FinishedJob>>,
+    running_job: Option<(FileSetId, StartedJob)>,
+    /// The state from which `placements` and the keys of `last_jobs` were last updated.
     state_index: LogIndex,
     placements: Arc<ServicePlacements>,
     /// When reports were last proposed.
     reported_at: Duration,
 }
 
-/// What the result of a job depends on.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct FileJobInputs {
-    /// The default: the set is to be removed.
-    stamp: Digest,
-    usage: ServiceActivity,
-    /// The epoch of the claim, and its last change.
-    claim: Option<(Epoch, LogIndex)>,
-    refused_somewhere: bool,
+/// What the sets of this node need in one step.
+#[derive(Default)]
+struct PendingWork {
+    reports: Vec<NodeFileReport>,
+    /// Sets that are gone from both this node and the state.
+    removed_sets: Vec<FileSetId>,
+    due_jobs: Vec<DueJob>,
 }
 
-#[derive(Debug, Clone)]
-struct StartedFileJob {
-    inputs: FileJobInputs,
-    state_index: LogIndex,
-    started_at: Duration,
-    placements: Arc<ServicePlacements>,
-    /// The claims on this node.
-    claim_epochs: BTreeMap<ResourceId, Epoch>,
+struct DueJob {
+    set: FileSetId,
+    inputs: JobInputs,
+    kind: JobKind,
+    rank: JobRank,
 }
 
-#[derive(Debug, Clone)]
-struct FinishedFileJob {
-    started: StartedFileJob,
-    result: FileJobResult,
-    next_check_at: Duration,
-    /// When a service that the files name first moved after the job.
-    moved_at: Option<Duration>,
+/// The due job with the lowest rank runs first. The fields are compared in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct JobRank {
+    /// Whether the set was already checked with its current stamp. Probes and starts wait for those that were not.
+    was_checked: bool,
+    /// When the periodic check became due. None: the inputs have changed since the last job.
+    due_at: Option<Duration>,
+    /// Whether the set belongs to a service that is not placed on this node.
+    is_standby: bool,
 }
 
 impl FileSetScheduler {
-    pub fn add_sets(&mut self, sets: Vec<FileSetId>) {
-        sets.into_iter().for_each(|id| _ = self.last_jobs.entry(id).or_default());
+    /// Adds sets that this node must check, unless they are known.
+    pub fn add_sets<'a>(&mut self, ids: impl IntoIterator<Item = &'a FileSetId>) {
+        for id in ids {
+            if !self.last_jobs.contains_key(id) {
+                self.last_jobs.insert(id.clone(), None);
+            }
+        }
     }
 
     pub fn on_job_finished(&mut self, mut result: FileJobResult, now: Duration) {
         let Some((id, started)) = self.running_job.take() else { return };
-        let truncate = |text: &mut String| *text = text.chars().take(MAX_REPORT_CHARS).collect();
-        truncate(&mut result.note);
+        truncate_for_report(&mut result.note);
         if let FileStatus::Unfit(reason) | FileStatus::Refused(reason) = &mut result.status {
-            truncate(reason);
+            truncate_for_report(reason);
         }
-        let pause = MIN_CHECK_INTERVAL
-            .max(CHECK_INTERVAL_PER_SET * self.last_jobs.len() as u32)
-            .max((now - started.started_at) * IDLE_TO_WORK_RATIO);
-        let pause = if result.status == FileStatus::OnTrial { TRIAL_DURATION } else { pause };
-        self.last_jobs
-            .insert(id, Some(FinishedFileJob { started, result, next_check_at: now + pause, moved_at: None }));
+        let pause = if result.status == FileStatus::OnTrial {
+            TRIAL_DURATION
+        } else {
+            self.check_interval(now - started.started_at)
+        };
+        self.last_jobs.insert(id, Some(FinishedJob { started, result, next_check_at: now + pause, moved_at: None }));
     }
 
+    /// The pause until the next periodic check of a set whose last job took this long.
+    fn check_interval(&self, job_duration: Duration) -> Duration {
+        let interval_for_all_sets = CHECK_INTERVAL_PER_SET * self.last_jobs.len() as u32;
+        MIN_CHECK_INTERVAL.max(interval_for_all_sets).max(job_duration * IDLE_TO_WORK_RATIO)
+    }
+
+    /// When the next check is due. Checks that are already due wait for something else, and that event begins them.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
-        self.last_jobs.values().flatten().map(|last_job| last_job.next_check_at).filter(|due| *due > now).min()
+        self.last_jobs.values().flatten().map(|job| job.next_check_at).filter(|due| *due > now).min()
     }
-}
 
-impl Node {
-    /// Notes the sets of a new state, and the services that have moved.
-    pub(super) fn update_file_sets(&mut self) {
-        let (sets, state, me) = (&mut self.file_sets, &self.state, &self.config.node);
-        let Some(spec) = state.spec().filter(|spec| !spec.files.is_empty() || !state.file_reports.is_empty()) else {
+    /// Adds the sets of a new state, and reschedules the sets that name a service that has moved.
+    pub fn update(&mut self, cx: &Context) {
+        let Some(spec) = cx.state.spec() else { return };
+        if spec.files.is_empty() && cx.state.file_reports.is_empty() {
             return;
-        };
-        if std::mem::replace(&mut sets.state_index, state.index) != state.index {
-            let target_sets =
-                spec.files.sets.iter().filter(|(_, set)| set.eligible_nodes.contains_key(me)).map(|(id, _)| id);
-            let reported_sets = state.file_reports.iter().filter(|(_, nodes)| nodes.contains_key(me)).map(|(id, _)| id);
-            sets.add_sets(
-                target_sets.chain(reported_sets).filter(|id| !sets.last_jobs.contains_key(id)).cloned().collect(),
-            );
-            sets.placements = Arc::new(state.resource_placements());
         }
-        for (id, last_job) in sets.last_jobs.iter_mut().filter_map(|(id, last_job)| Some((id, last_job.as_mut()?))) {
-            let previous_placements = std::mem::replace(&mut last_job.started.placements, Arc::clone(&sets.placements));
-            let has_moved = last_job
-                .result
-                .placement_dependencies
-                .iter()
-                .any(|name| previous_placements.get(name) != sets.placements.get(name));
-            let Some(set) = has_moved.then(|| spec.files.sets.get(id)).flatten() else { continue };
-            let is_staggered = id.resource().is_none() && set.on_change != OnChange::Ignore;
-            let node_position =
-                set.eligible_nodes.keys().position(|node| node == me).filter(|_| is_staggered).unwrap_or(0);
-            let deadline = *last_job.moved_at.get_or_insert(self.now) + MAX_MOVE_DEBOUNCE;
-            last_job.next_check_at = deadline.min(self.now + MOVE_DEBOUNCE)
-                + RERENDER_SPREAD * node_position as u32 / set.eligible_nodes.len().max(1) as u32;
-            // A service that does not run here is not disturbed, and its start waits for these files.
-            if id.resource().is_some() && state.claim_using_files(id, me).is_none_or(|(_, claim)| !claim.is_running()) {
-                last_job.next_check_at = self.now;
+        if self.state_index != cx.state.index {
+            self.state_index = cx.state.index;
+            self.add_sets_of_state(cx, spec);
+            self.placements = Arc::new(cx.state.resource_placements());
+        }
+        for (id, last_job) in &mut self.last_jobs {
+            let Some(job) = last_job else { continue };
+            let has_moved = job.has_dependency_moved(&self.placements);
+            job.started.placements = Arc::clone(&self.placements);
+            if has_moved && let Some(set) = spec.files.sets.get(id) {
+                let first_move_at = *job.moved_at.get_or_insert(cx.now);
+                job.next_check_at = rerender_time(cx, id, set, first_move_at);
             }
         }
     }
 
-    /// None: the set must be left alone now.
-    fn file_job_inputs(&self, id: &FileSetId) -> Option<FileJobInputs> {
-        let (state, me) = (&self.state, &self.config.node);
-        let spec = state.spec().filter(|spec| !self.is_isolated() && !state.are_files_unmanaged(spec, id, me))?;
-        let stamp = spec.files.sets.get(id).filter(|set| set.eligible_nodes.contains_key(me)).map(|set| set.stamp);
-        let claim = state.claim_using_files(id, me).map(|(_, claim)| claim);
-        let is_probed = |resource: &ResourceId| {
-            let key = hafen_state::ProbeKey { resource: resource.clone(), node: me.clone() };
-            state.probes.get(&key).is_some_and(|probe| probe.incarnation.boot == self.config.incarnation.boot)
-        };
-        let usage = match claim {
-            // A service needs its files for its stop.
-            Some(_) if stamp.is_none() => return None,
-            _ if self.is_about_to_stop(spec, id) => ServiceActivity::Busy,
-            Some(claim) if claim.phase == Phase::Running && claim.failure.is_none() => {
-                ServiceActivity::Runs(claim.role)
+    /// Adds the sets that the target wants on this node, and those that this node has reported.
+    fn add_sets_of_state(&mut self, cx: &Context, spec: &Spec) {
+        for (id, set) in &spec.files.sets {
+            if set.eligible_nodes.contains_key(cx.node()) {
+                self.add_sets([id]);
             }
-            Some(_) => ServiceActivity::Busy,
-            None if stamp.is_none() || id.resource().is_none_or(is_probed) => ServiceActivity::Idle,
-            None => ServiceActivity::Unknown,
-        };
-        let is_refusal = |record: &FileReportRecord| {
-            matches!(record.report.status, FileStatus::Refused(_)) && Some(record.report.stamp) == stamp
-        };
-        Some(FileJobInputs {
-            refused_somewhere: usage == ServiceActivity::Idle
-                && state.file_reports.get(id).is_some_and(|nodes| nodes.values().any(is_refusal)),
-            stamp: stamp.unwrap_or_default(),
-            usage,
-            claim: claim.map(|claim| (claim.epoch, claim.changed_at)),
-        })
-    }
-
-    /// Whether the service that reads a set is to stop here, and a job would change the set in place before that.
-    fn is_about_to_stop(&self, spec: &Spec, id: &FileSetId) -> bool {
-        let Some(set) = spec.files.sets.get(id) else { return false };
-        let service = match id.resource() {
-            Some(resource) => Some(resource).filter(|_| set.on_change == OnChange::Ignore),
-            None => set.service.as_ref(),
-        };
-        let Some(service) = service.filter(|service| self.state.claim_on(service, &self.config.node).is_some()) else {
-            return false;
-        };
-        let is_local_service = |key: &ClaimKey| key.node == self.config.node && key.instance.resource == *service;
-        self.graph.steps().any(|step| step.kind == StepKind::Stop && is_local_service(&step.key))
-    }
-
-    /// Whether the last job of a set has put something off for a claim that has ended since.
-    fn has_awaited_claim_ended(&self, last_job: &FinishedFileJob) -> bool {
-        let Some(service) = &last_job.result.awaits_stop_of else { return false };
-        let epoch = self.state.claim_on(service, &self.config.node).map(|claim| claim.epoch);
-        epoch != last_job.started.claim_epochs.get(service).copied()
-    }
-
-    /// Whether the last job found that the files of a resource cannot be put in place.
-    pub(super) fn has_unusable_files(&self, resource: &ResourceId) -> bool {
-        let last_job = self.file_sets.last_jobs.get(&resource.into()).and_then(Option::as_ref);
-        last_job.is_some_and(|last_job| {
-            matches!(last_job.result.status, FileStatus::Unfit(_)) || !last_job.result.has_files
-        })
-    }
-
-    /// Whether a Files document for this resource has never been usable here. It would start with other files.
-    fn lacks_files_of_document(&self, resource: &ResourceId) -> bool {
-        let Some(spec) = self.state.spec() else { return false };
-        let documents = spec.files.read_by(resource).filter(|id| id.resource().is_none());
-        let mut jobs = documents.filter_map(|id| self.file_sets.last_jobs.get(id)?.as_ref());
-        jobs.any(|last_job| !last_job.result.has_files && matches!(last_job.result.status, FileStatus::Unfit(_)))
-    }
-
-    /// Whether a step must wait for files.
-    pub(super) fn waits_for_files(&self, kind: &StepKind, resource: &ResourceId) -> bool {
-        if self.file_sets.last_jobs.is_empty() {
-            return false;
         }
-        let resource_set = FileSetId::from(resource);
-        let needs_check = |(id, last_job): (&FileSetId, &Option<FinishedFileJob>)| {
-            let Some(current_inputs) = self.file_job_inputs(id) else { return false };
-            let Some(last_job) = last_job else { return true };
-            let was_busy = id.resource().is_none() && last_job.started.inputs.usage == ServiceActivity::Busy;
-            last_job.started.inputs.stamp != current_inputs.stamp
-                || self.has_awaited_claim_ended(last_job)
-                || was_busy && current_inputs.usage != ServiceActivity::Busy
-        };
-        let node_sets = self.file_sets.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
-        let any_needs_check =
-            || node_sets.chain(self.file_sets.last_jobs.get_key_value(&resource_set)).any(needs_check);
-        let is_job_running = self.file_sets.running_job.as_ref().is_some_and(|(id, _)| *id == resource_set);
-        match kind {
-            StepKind::Probe | StepKind::MigrateFrom => any_needs_check(),
-            StepKind::Start => {
-                let last_job = self.file_sets.last_jobs.get(&resource_set).and_then(Option::as_ref);
-                let is_behind = |FinishedFileJob { result, moved_at: moved, .. }: &FinishedFileJob| {
-                    moved.is_some()
-                        || result.awaits_stop_of.is_some()
-                        || !result.has_files && matches!(result.status, FileStatus::Waiting(_))
-                };
-                let is_behind = last_job.is_some_and(is_behind) && self.file_job_inputs(&resource_set).is_some();
-                is_job_running || any_needs_check() || is_behind || self.lacks_files_of_document(resource)
+        for (id, reports) in &cx.state.file_reports {
+            if reports.contains_key(cx.node()) {
+                self.add_sets([id]);
             }
-            StepKind::Promote | StepKind::Demote | StepKind::Reload => is_job_running,
-            StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
         }
     }
 
     /// Reports what has changed, and begins the most urgent job.
-    pub(super) fn reconcile_file_sets(&mut self) {
-        let (mut reports, mut removed, mut jobs) = (Vec::new(), Vec::new(), Vec::new());
-        let me = &self.config.node;
-        for (id, last_job) in &self.file_sets.last_jobs {
-            let Some(inputs) = self.file_job_inputs(id) else { continue };
-            let record = self.state.file_report_record(id, me);
-            let job_for_stamp = last_job.as_ref().filter(|last_job| last_job.started.inputs.stamp == inputs.stamp);
-            let valid_job =
-                job_for_stamp.filter(|last_job| !self.has_awaited_claim_ended(last_job)).filter(|last_job| {
-                    inputs.usage == ServiceActivity::Busy
-                        || last_job.started.inputs == inputs
-                            && record.is_none_or(|record| record.since <= last_job.started.state_index)
-                });
-            if let Some(FinishedFileJob { started, result, .. }) =
-                valid_job.filter(|_| inputs.usage != ServiceActivity::Busy)
-            {
-                let epoch = inputs.claim.map(|(epoch, _)| epoch);
-                let file_report =
-                    FileReport { stamp: inputs.stamp, epoch, status: result.status.clone(), note: result.note.clone() };
-                if record.is_none() && file_report.status == FileStatus::Removed {
-                    removed.push(id.clone());
-                    continue;
-                }
-                if record.is_none_or(|record| record.invalidated_by.is_some() || record.report != file_report) {
-                    let incarnation = self.config.incarnation.clone();
-                    reports.push(NodeFileReport {
-                        set: id.clone(),
-                        node: me.clone(),
-                        incarnation,
-                        began: started.state_index,
-                        report: file_report,
-                    });
-                }
-            }
-            let has_op_in_flight =
-                |(key, _): (&ClaimKey, _)| !self.ops.is_free(key) || self.is_proposed(&ProposalTag::Op(key.clone()));
-            if valid_job.is_none_or(|last_job| last_job.next_check_at <= self.now)
-                && !self.state.claim_using_files(id, me).is_some_and(has_op_in_flight)
-            {
-                let job_kind = match (record.and_then(|record| record.invalidated_by), valid_job) {
-                    (Some(InvalidatedBy::Abandoned), _) => JobKind::Abandon,
-                    (Some(InvalidatedBy::Cleanup), None) => JobKind::Cleanup,
-                    (_, Some(last)) if last.result.status == FileStatus::OnTrial && last.started.inputs == inputs => {
-                        JobKind::EndTrial
-                    }
-                    _ => JobKind::Reconcile,
-                };
-                let is_standby = id.resource().is_some_and(|name| {
-                    self.file_sets.placements.get(name).is_none_or(|placed| !placed.nodes.contains(me))
-                });
-                jobs.push((
-                    (job_for_stamp.is_some(), valid_job.map(|last_job| last_job.next_check_at), is_standby),
-                    id.clone(),
-                    inputs,
-                    job_kind,
-                ));
+    pub fn run(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+        let work = self.pending_work(cx, ops, &out.proposals);
+        for id in &work.removed_sets {
+            self.last_jobs.remove(id);
+        }
+        let unchecked_count = work.due_jobs.iter().filter(|job| !job.rank.was_checked).count();
+        if unchecked_count < MIN_SETS_TO_BATCH || cx.now >= self.reported_at + REPORT_BATCH_WINDOW {
+            self.reported_at = cx.now;
+            for report in work.reports {
+                out.propose_once(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
             }
         }
-        removed.iter().for_each(|id| _ = self.file_sets.last_jobs.remove(id));
-        let unchecked_count = jobs.iter().filter(|((was_checked, ..), ..)| !was_checked).count();
-        if unchecked_count < MIN_SETS_TO_BATCH || self.now >= self.file_sets.reported_at + REPORT_BATCH_WINDOW {
-            self.file_sets.reported_at = self.now;
-            for report in reports {
-                self.propose_once(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
-            }
+        if self.running_job.is_none()
+            && let Some(job) = work.due_jobs.into_iter().min_by_key(|job| job.rank)
+        {
+            self.start_job(cx, job, out);
         }
-        let next_job =
-            jobs.into_iter().min_by_key(|(urgency, ..)| *urgency).filter(|_| self.file_sets.running_job.is_none());
-        let (Some((_, set, inputs, job_kind)), Some(spec)) = (next_job, self.state.spec()) else { return };
-        let (sets, placements, node) =
-            (Arc::clone(&spec.files), Arc::clone(&self.file_sets.placements), self.config.node.clone());
-        let claims = self.state.claims_on(&node).map(|(key, claim)| (key.instance.resource.clone(), claim.epoch));
-        let claims: BTreeMap<ResourceId, Epoch> = claims.collect();
-        let claimed = claims.keys().cloned().collect();
-        let started = StartedFileJob {
-            inputs,
-            state_index: self.state.index,
-            started_at: self.now,
-            placements: Arc::clone(&placements),
-            claim_epochs: claims,
-        };
-        self.file_sets.running_job = Some((set.clone(), started));
-        self.effects.push(Effect::RunFileJob(Job {
-            set,
-            sets,
-            node,
-            places: placements,
-            usage: inputs.usage,
-            errand: job_kind,
-            doubted: inputs.refused_somewhere,
-            claimed,
-        }));
     }
 
-    /// What an action that begins now does about files.
-    pub(super) fn files_for_action(
-        &self,
-        key: &ClaimKey,
-        kind: ActionKind,
-        definition: &InstanceDefinition,
-    ) -> Option<ActionFiles> {
-        let resource = &key.instance.resource;
-        let (set, claim) = (self.state.spec()?.files.of_resource(resource)?, self.own_claim(key)?);
-        let is_unit = matches!(definition.resource.agent, AgentRef::Systemd { .. });
-        let has_same_params = || self.state.reloads.get(key) == Some(&claim.definition);
-        let (role, needs_reaction) = match kind {
-            ActionKind::Start => (set.roles()[0], false),
-            ActionKind::Promote => (Role::Promoted, is_unit),
-            ActionKind::Demote => (Role::Unpromoted, is_unit),
-            ActionKind::Reload if set.on_change.is_in_place() && has_same_params() => (claim.role, true),
-            _ => return None,
-        };
-        let must_rejoin = claim.phase == Phase::Starting && self.state.needs_rejoin(set, resource, &key.node);
-        let must_rejoin = must_rejoin && !self.state.has_diverged(self.state.spec()?, resource, &key.node);
-        let last_failure_ms =
-            self.state.history.get(key).filter(|record| record.fail_count > 0).map(|record| record.last_failure_ms);
-        Some(ActionFiles {
-            just_failed: last_failure_ms.is_some_and(|at| at + RECOVERY_WINDOW_MS >= self.state.now_ms),
-            role,
-            on_change: needs_reaction.then(|| set.on_change.clone()),
-            rejoin: set.rejoin.clone().filter(|_| must_rejoin),
-        })
+    fn pending_work(&self, cx: &Context, ops: &ClaimOps, proposals: &Proposals) -> PendingWork {
+        let mut work = PendingWork::default();
+        for (id, last_job) in &self.last_jobs {
+            let Some(inputs) = JobInputs::current(cx, id) else { continue };
+            let record = cx.state.file_report_record(id, cx.node());
+            let job_with_stamp = last_job.as_ref().filter(|job| job.started.inputs.stamp == inputs.stamp);
+            let valid_job = job_with_stamp.filter(|job| job.is_valid(cx, &inputs, record));
+            if let Some(job) = valid_job
+                && inputs.activity != ServiceActivity::Busy
+            {
+                if record.is_none() && job.result.status == FileStatus::Removed {
+                    work.removed_sets.push(id.clone());
+                    continue;
+                }
+                work.reports.extend(job.changed_report(cx, id, record));
+            }
+            let due_at = valid_job.map(|job| job.next_check_at);
+            if due_at.is_some_and(|due_at| due_at > cx.now) || has_operation_under_way(cx, id, ops, proposals) {
+                continue;
+            }
+            work.due_jobs.push(DueJob {
+                set: id.clone(),
+                inputs,
+                kind: job_kind(record, valid_job, &inputs),
+                rank: JobRank { was_checked: job_with_stamp.is_some(), due_at, is_standby: self.is_standby(cx, id) },
+            });
+        }
+        work
     }
+
+    /// Whether a set belongs to a service that is not placed on this node.
+    fn is_standby(&self, cx: &Context, id: &FileSetId) -> bool {
+        let Some(resource) = id.resource() else { return false };
+        self.placements.get(resource).is_none_or(|placement| !placement.nodes.contains(cx.node()))
+    }
+
+    fn start_job(&mut self, cx: &Context, job: DueJob, out: &mut Output) {
+        let Some(spec) = cx.state.spec() else { return };
+        let claim_epochs: BTreeMap<ResourceId, Epoch> =
+            cx.local_claims().map(|(key, claim)| (key.instance.resource.clone(), claim.epoch)).collect();
+        out.emit(Effect::RunFileJob(Job {
+            set: job.set.clone(),
+            sets: Arc::clone(&spec.files),
+            node: cx.node().clone(),
+            places: Arc::clone(&self.placements),
+            usage: job.inputs.activity,
+            errand: job.kind,
+            doubted: job.inputs.is_refused_somewhere,
+            claimed: claim_epochs.keys().cloned().collect(),
+        }));
+        let started = StartedJob {
+            inputs: job.inputs,
+            state_index: cx.state.index,
+            started_at: cx.now,
+            placements: Arc::clone(&self.placements),
+            claim_epochs,
+        };
+        self.running_job = Some((job.set, started));
+    }
+
+    /// Whether the last job found that the files of a resource cannot be installed.
+    pub fn has_unusable_files(&self, resource: &ResourceId) -> bool {
+        let Some(job) = self.last_job(&resource.into()) else { return false };
+        matches!(job.result.status, FileStatus::Unfit(_)) || !job.result.has_files
+    }
+
+    /// Whether a step on a resource must wait for files.
+    pub fn holds_back(&self, cx: &Context, step: &StepKind, resource: &ResourceId) -> bool {
+        if self.last_jobs.is_empty() {
+            return false;
+        }
+        let own_set = FileSetId::from(resource);
+        match step {
+            StepKind::Probe | StepKind::MigrateFrom => self.has_unchecked_files(cx, &own_set),
+            StepKind::Start => {
+                self.is_job_running(&own_set)
+                    || self.has_unchecked_files(cx, &own_set)
+                    || self.has_outdated_files(cx, &own_set)
+                    || self.lacks_files_of_document(cx, resource)
+            }
+            StepKind::Promote | StepKind::Demote | StepKind::Reload => self.is_job_running(&own_set),
+            StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
+        }
+    }
+
+    /// Whether the set of a resource, or any set of the node itself, must be checked before the resource is used.
+    fn has_unchecked_files(&self, cx: &Context, own_set: &FileSetId) -> bool {
+        // The sets of the node sort before those of resources.
+        let node_sets = self.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
+        let mut sets = node_sets.chain(self.last_jobs.get_key_value(own_set));
+        sets.any(|(id, last_job)| needs_check(cx, id, last_job.as_ref()))
+    }
+
+    /// Whether a later job will bring the files of a set up to date.
+    fn has_outdated_files(&self, cx: &Context, id: &FileSetId) -> bool {
+        self.last_job(id).is_some_and(FinishedJob::is_outdated) && JobInputs::current(cx, id).is_some()
+    }
+
+    /// Whether a Files document for this resource has never been usable here. It would start with other files.
+    fn lacks_files_of_document(&self, cx: &Context, resource: &ResourceId) -> bool {
+        let Some(spec) = cx.state.spec() else { return false };
+        for id in spec.files.read_by(resource) {
+            if id.resource().is_none()
+                && let Some(job) = self.last_job(id)
+                && !job.result.has_files
+                && matches!(job.result.status, FileStatus::Unfit(_))
+            {
+                return true;
+            }
+        }
+        false
+    }
+
+    fn last_job(&self, id: &FileSetId) -> Option<&FinishedJob> {
+        self.last_jobs.get(id)?.as_ref()
+    }
+
+    fn is_job_running(&self, id: &FileSetId) -> bool {
+        self.running_job.as_ref().is_some_and(|(running, _)| running == id)
+    }
+}
+
+/// When a set is rendered again after a service that it names has moved.
+fn rerender_time(cx: &Context, id: &FileSetId, set: &FileSet, first_move_at: Duration) -> Duration {
+    let debounced = (cx.now + MOVE_DEBOUNCE).min(first_move_at + MAX_MOVE_DEBOUNCE);
+    if id.resource().is_some() {
+        let is_running = cx.state.claim_using_files(id, cx.node()).is_some_and(|(_, claim)| claim.is_running());
+        // A service that does not run here is not disturbed, and its start waits for these files.
+        return if is_running { debounced } else { cx.now };
+    }
+    if set.on_change == OnChange::Ignore {
+        return debounced;
+    }
+    let node_position = set.eligible_nodes.keys().position(|node| node == cx.node()).unwrap_or(0);
+    debounced + RERENDER_SPREAD * node_position as u32 / set.eligible_nodes.len().max(1) as u32
+}
+
+/// Whether a set must be checked before a service may be probed or started with it.
+fn needs_check(cx: &Context, id: &FileSetId, last_job: Option<&FinishedJob>) -> bool {
+    let Some(inputs) = JobInputs::current(cx, id) else { return false };
+    let Some(job) = last_job else { return true };
+    if job.started.inputs.stamp != inputs.stamp || job.has_awaited_claim_ended(cx) {
+        return true;
+    }
+    // The last job left a set of the node alone because its service was busy.
+    id.resource().is_none()
+        && job.started.inputs.activity == ServiceActivity::Busy
+        && inputs.activity != ServiceActivity::Busy
+}
+
+/// Whether the service that reads a set has an operation or a command under way.
+fn has_operation_under_way(cx: &Context, id: &FileSetId, ops: &ClaimOps, proposals: &Proposals) -> bool {
+    let Some((key, _)) = cx.state.claim_using_files(id, cx.node()) else { return false };
+    !ops.is_free(key) || proposals.is_claim_pending(key)
+}
+
+/// What the next job of a set must do. `valid_job` is the last job, if its result still counts.
+fn job_kind(record: Option<&FileReportRecord>, valid_job: Option<&FinishedJob>, inputs: &JobInputs) -> JobKind {
+    let invalidated_by = record.and_then(|record| record.invalidated_by);
+    if matches!(invalidated_by, Some(InvalidatedBy::Abandoned)) {
+        return JobKind::Abandon;
+    }
+    match valid_job {
+        None if matches!(invalidated_by, Some(InvalidatedBy::Cleanup)) => JobKind::Cleanup,
+        Some(job) if job.result.status == FileStatus::OnTrial && job.started.inputs == *inputs => JobKind::EndTrial,
+        Some(_) | None => JobKind::Reconcile,
+    }
+}
+
+fn truncate_for_report(text: &mut String) {
+    *text = text.chars().take(MAX_REPORT_CHARS).collect();
 }

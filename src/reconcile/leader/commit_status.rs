@@ -1,8 +1,8 @@
 //! The leader's statuses of commits, and when they are sent to the forge.
 //!
 //! Input: the newest state with its outbox, the verdicts of the plan, the trial of the target, the time. Output:
-//! `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one status at a time, and a command with the
-//! result of sending it.
+//! `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one status at a time, and a
+//! command with the result of sending it.
 //!
 //! Invariants:
 //! - only a leader whose `LeaderStart` is applied and that has a quorum sends statuses. A new leader first waits until
@@ -13,11 +13,13 @@
 //!
 //! Deliberately absent: how a status is sent (`forge`), and what is stored (`state::outbox`).
 
-use super::trial::verdict_problem;
-use crate::{Effect, Node};
+use super::health::Health;
+use crate::Effect;
+use crate::context::Context;
+use crate::output::Output;
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Command, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL, State};
+use hafen_state::{Command, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -42,10 +44,9 @@ const SEND_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct StatusSender {
     /// The term to which all other fields belong.
     term: u64,
-    /// The number of the status that is being sent, and since when.
-    in_flight: Option<(u64, Duration)>,
+    in_flight: Option<StatusInFlight>,
     /// The result of sending a status. It is proposed until the state has it.
-    unreported_result: Option<(Revision, u64, StatusDelivery)>,
+    unreported_result: Option<SendResult>,
     /// How often each status was sent. If the forge refuses a single status, it must not hold up the others.
     send_counts: BTreeMap<u64, u32>,
     /// The number of failures in a row.
@@ -53,165 +54,156 @@ pub(crate) struct StatusSender {
     not_before: Duration,
 }
 
+#[derive(Debug, Clone, Copy)]
+struct StatusInFlight {
+    /// The number of the status in the outbox.
+    number: u64,
+    sent_at: Duration,
+}
+
+#[derive(Debug, Clone)]
+struct SendResult {
+    revision: Revision,
+    number: u64,
+    delivery: StatusDelivery,
+}
+
 impl StatusSender {
-    /// Takes the result of [`Effect::SendCommitStatus`].
-    pub fn on_send_finished(&mut self, status: &CommitStatus, number: u64, delivery: StatusDelivery, retry: RetryHint) {
-        if self.in_flight.is_none_or(|(sent_number, _)| sent_number != number) {
+    /// Handles the result of [`Effect::SendCommitStatus`]. `retry_after` is the pause that the forge asked for.
+    pub fn on_send_finished(
+        &mut self,
+        number: u64,
+        status: CommitStatus,
+        mut delivery: StatusDelivery,
+        retry_after: Option<Duration>,
+        now: Duration,
+    ) {
+        if self.in_flight.is_none_or(|in_flight| in_flight.number != number) {
             // The status was sent in an earlier term. The state says whether it must be sent again.
             return;
         }
         self.in_flight = None;
         match &delivery {
             StatusDelivery::Acknowledged | StatusDelivery::GivenUp(_) => {
-                (self.consecutive_failures, self.not_before) = (0, retry.now)
+                self.consecutive_failures = 0;
+                self.not_before = now;
             }
             StatusDelivery::Failing(_) => {
                 let backoff = MIN_BACKOFF.saturating_mul(1 << self.consecutive_failures.min(10)).min(MAX_BACKOFF);
-                let retry_after = retry.retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
+                let retry_after = retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
                 self.consecutive_failures += 1;
-                self.not_before = retry.now + backoff.max(retry_after);
+                self.not_before = now + backoff.max(retry_after);
             }
         }
-        self.unreported_result = Some((status.revision.clone(), number, delivery));
+        // Cut the reason to the length that the state stores, so that the two can be compared.
+        if let StatusDelivery::GivenUp(reason) | StatusDelivery::Failing(reason) = &mut delivery {
+            *reason = reason.chars().take(MAX_STATUS_CHARS).collect();
+        }
+        self.unreported_result = Some(SendResult { revision: status.revision, number, delivery });
     }
 
     /// When the next status is sent. None: no status waits for its time.
-    pub fn next_due(&self, state: &State, now: Duration) -> Option<Duration> {
-        let has_unsent = self.term > 0
-            && self.in_flight.is_none()
-            && state.outbox.statuses.values().any(|entry| entry.delivery == DeliveryState::NotYet);
-        Some(self.not_before).filter(|at| has_unsent && *at > now)
+    pub(super) fn next_due(&self, cx: &Context) -> Option<Duration> {
+        if self.term == 0 || self.in_flight.is_some() || self.not_before <= cx.now {
+            return None;
+        }
+        let has_unsent = cx.state.outbox.statuses.values().any(|entry| entry.delivery == DeliveryState::NotYet);
+        if has_unsent { Some(self.not_before) } else { None }
     }
-}
 
-/// When a result arrived, and the pause that the forge asked for.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct RetryHint {
-    pub now: Duration,
-    pub retry_after: Option<Duration>,
-}
-
-impl Node {
-    /// The leader's commands for the outbox: the status of the target, and the result of sending a status.
-    ///
-    /// `idle`: the plan changes nothing about where services run.
-    pub(crate) fn commit_status_commands(&mut self, is_plan_idle: bool) -> Vec<Command> {
-        let term = self.leadership.term;
-        if self.status_sender.term != term {
+    /// Sends the next status that is due. Returns the commands for the outbox: the status of the target, and the result
+    /// of sending a status.
+    pub(super) fn run(&mut self, cx: &Context, health: &Health<'_>, out: &mut Output) -> Vec<Command> {
+        let term = cx.leadership.term;
+        if self.term != term {
             // The first leader of a cluster has no predecessor.
             let handover =
-                if term > 1 && !self.state.outbox.statuses.is_empty() { HANDOVER_DELAY } else { Duration::ZERO };
-            self.status_sender = StatusSender { term, not_before: self.now + handover, ..StatusSender::default() };
+                if term > 1 && !cx.state.outbox.statuses.is_empty() { HANDOVER_DELAY } else { Duration::ZERO };
+            *self = Self { term, not_before: cx.now + handover, ..Self::default() };
         }
-        if self.state.forge_config().is_none() || self.state.feature_level < OUTBOX_LEVEL {
-            self.status_sender.in_flight = None;
-            return Vec::new();
+        let mut commands = Vec::new();
+        if cx.state.forge_config().is_none() || cx.state.feature_level < OUTBOX_LEVEL {
+            self.in_flight = None;
+            return commands;
         }
-        let commands = self.target_status_command(is_plan_idle).into_iter().chain(self.send_result_command()).collect();
-        self.send_next_status();
+        commands.extend(target_status_command(cx, health));
+        self.unreported_result.take_if(|result| result.is_recorded(cx));
+        if let Some(SendResult { revision, number, delivery }) = self.unreported_result.clone() {
+            commands.push(Command::StatusSent { leader: cx.incarnation().clone(), revision, number, delivery });
+        }
+        self.send_next_status(cx, out);
         commands
     }
 
-    fn target_status_command(&self, is_plan_idle: bool) -> Option<Command> {
-        let target = self.state.target.as_ref()?;
-        let note_status = |state, text: String| {
-            let (leader, revision) = (self.config.incarnation.clone(), target.revision.clone());
-            Some(Command::NoteStatus { leader, revision, state, text })
-        };
-        let Some(entry) = self.state.outbox.statuses.get(&target.revision) else {
-            return note_status(CommitState::Pending, "the cluster is on its way there".into());
-        };
-        // After the cluster was healthy once, later failures are not the fault of the commit.
-        if entry.state == CommitState::Success {
-            return None;
-        }
-        let is_overdue = entry.state == CommitState::Pending && self.state.now_ms >= entry.since_ms + HEALTHY_WITHIN_MS;
-        match &self.state.rollout.trial {
-            Trial::Passed { by, .. } => note_status(CommitState::Success, format!("confirmed: {by}")),
-            Trial::Failed { reason, .. } if entry.state == CommitState::Pending => {
-                note_status(CommitState::Failure, reason.clone())
-            }
-            // A trial has its own deadline.
-            Trial::On { .. } | Trial::Failed { .. } => None,
-            Trial::Off => match self.first_health_problem(is_plan_idle) {
-                None if self.state.rollout.untried.is_some() => None,
-                None => note_status(CommitState::Success, "the cluster is healthy with it".into()),
-                Some(problem) if is_overdue => note_status(
-                    CommitState::Failure,
-                    format!("not healthy after {} min: {problem}", HEALTHY_WITHIN_MS / 60_000),
-                ),
-                Some(_) => None,
-            },
-        }
-    }
-
-    /// Why the cluster is not healthy with its target, in one line. A trial uses the same rules. None: it is healthy.
-    fn first_health_problem(&self, is_plan_idle: bool) -> Option<String> {
-        let verdicts = self.leader_duties.trial.verdicts.iter().chain(self.graph.verdicts());
-        let manual_stops = self.stopped_by_hand();
-        let mut problems = verdicts
-            .filter(|(instance, verdict)| manual_stops.stop_of(instance, verdict).is_none())
-            .filter_map(|(instance, verdict)| Some(format!("{instance}: {}", verdict_problem(verdict)?)));
-        let file_problem =
-            || self.state.unsettled_files().iter().find(|files| files.is_behind()).map(ToString::to_string);
-        problems
-            .next()
-            .or_else(file_problem)
-            .or_else(|| (!is_plan_idle).then(|| "something is still to move".to_owned()))
-    }
-
-    fn send_result_command(&mut self) -> Option<Command> {
-        let (revision, number, delivery) = self.status_sender.unreported_result.as_ref()?;
-        let entry = self.state.outbox.statuses.get(revision).filter(|entry| entry.number == *number);
-        let is_recorded = match delivery {
-            StatusDelivery::Failing(reason) => {
-                self.state.outbox.failing.as_ref().is_some_and(|failing| failing.reason == *reason)
-            }
-            StatusDelivery::Acknowledged | StatusDelivery::GivenUp(_) => {
-                // If there is a newer status, this result does not matter. The next one shows whether the forge can be
-                // reached.
-                entry.is_none_or(|entry| entry.delivery != DeliveryState::NotYet)
-            }
-        };
-        if is_recorded {
-            self.status_sender.unreported_result = None;
-            return None;
-        }
-        let (leader, revision) = (self.config.incarnation.clone(), revision.clone());
-        Some(Command::StatusSent { leader, revision, number: *number, delivery: delivery.clone() })
-    }
-
-    /// Sends the next status, if there is one and its time has come.
-    fn send_next_status(&mut self) {
-        let sender = &mut self.status_sender;
-        if sender.in_flight.is_some_and(|(_, since)| self.now.saturating_sub(since) > SEND_TIMEOUT) {
-            sender.in_flight = None;
-        }
-        let is_busy = sender.in_flight.is_some() || sender.unreported_result.is_some() || sender.not_before > self.now;
+    /// Sends the status that was tried least often, if there is one and its time has come.
+    fn send_next_status(&mut self, cx: &Context, out: &mut Output) {
+        self.in_flight.take_if(|in_flight| cx.elapsed(in_flight.sent_at) > SEND_TIMEOUT);
+        let is_busy = self.in_flight.is_some() || self.unreported_result.is_some() || self.not_before > cx.now;
         // Without a quorum, another node may already be the leader.
-        if is_busy || self.isolation.isolated_since.is_some() {
+        if is_busy || cx.is_isolated() {
             return;
         }
-        let waiting = self.state.outbox.unsent();
-        sender.send_counts.retain(|number, _| waiting.iter().any(|(_, entry)| entry.number == *number));
-        let send_count = |number: u64| sender.send_counts.get(&number).copied().unwrap_or(0);
-        let next = waiting.iter().min_by_key(|(_, entry)| (send_count(entry.number), entry.number));
+        let unsent = cx.state.outbox.unsent();
+        self.send_counts.retain(|number, _| unsent.iter().any(|(_, entry)| entry.number == *number));
+        let next = unsent.iter().min_by_key(|(_, entry)| (self.send_count(entry.number), entry.number));
         let Some((revision, entry)) = next else { return };
-        let Some(destination) = self.state.forge_config().cloned() else { return };
-        let (number, state, text) = (entry.number, entry.state, entry.text.clone());
-        let status = CommitStatus { revision: (*revision).clone(), state, description: text };
-        *sender.send_counts.entry(number).or_default() += 1;
-        sender.in_flight = Some((number, self.now));
-        self.effects.push(Effect::SendCommitStatus { number, status, destination });
+        let Some(destination) = cx.state.forge_config().cloned() else { return };
+        let number = entry.number;
+        let status =
+            CommitStatus { revision: (*revision).clone(), state: entry.state, description: entry.text.clone() };
+        *self.send_counts.entry(number).or_default() += 1;
+        self.in_flight = Some(StatusInFlight { number, sent_at: cx.now });
+        out.emit(Effect::SendCommitStatus { number, status, destination });
+    }
+
+    fn send_count(&self, number: u64) -> u32 {
+        self.send_counts.get(&number).copied().unwrap_or(0)
     }
 }
 
-/// Cuts the reason to the length that the state stores, so that the two can be compared.
-pub(crate) fn truncate_reason(delivery: StatusDelivery) -> StatusDelivery {
-    let truncate = |reason: String| reason.chars().take(MAX_STATUS_CHARS).collect();
-    match delivery {
-        StatusDelivery::Acknowledged => StatusDelivery::Acknowledged,
-        StatusDelivery::GivenUp(reason) => StatusDelivery::GivenUp(truncate(reason)),
-        StatusDelivery::Failing(reason) => StatusDelivery::Failing(truncate(reason)),
+impl SendResult {
+    /// Whether the state has this result, or does not need it any more.
+    fn is_recorded(&self, cx: &Context) -> bool {
+        let outbox = &cx.state.outbox;
+        if let StatusDelivery::Failing(reason) = &self.delivery {
+            return outbox.failing.as_ref().is_some_and(|failing| failing.reason == *reason);
+        }
+        // If there is a newer status, this result does not matter. The next one shows whether the forge can be reached.
+        let Some(entry) = outbox.statuses.get(&self.revision) else { return true };
+        entry.number != self.number || entry.delivery != DeliveryState::NotYet
+    }
+}
+
+/// The command that records a new status of the target. None: its status has not changed.
+fn target_status_command(cx: &Context, health: &Health<'_>) -> Option<Command> {
+    let revision = &cx.state.target.as_ref()?.revision;
+    let (state, text) = changed_status(cx, revision, health)?;
+    Some(Command::NoteStatus { leader: cx.incarnation().clone(), revision: revision.clone(), state, text })
+}
+
+/// The new status of the target, and its description.
+fn changed_status(cx: &Context, revision: &Revision, health: &Health<'_>) -> Option<(CommitState, String)> {
+    let Some(entry) = cx.state.outbox.statuses.get(revision) else {
+        return Some((CommitState::Pending, "the cluster is on its way there".into()));
+    };
+    // After the cluster was healthy once, later failures are not the fault of the commit.
+    if entry.state == CommitState::Success {
+        return None;
+    }
+    let is_pending = entry.state == CommitState::Pending;
+    match &cx.state.rollout.trial {
+        Trial::Passed { by, .. } => Some((CommitState::Success, format!("confirmed: {by}"))),
+        Trial::Failed { reason, .. } if is_pending => Some((CommitState::Failure, reason.clone())),
+        // A trial has its own deadline.
+        Trial::On { .. } | Trial::Failed { .. } => None,
+        Trial::Off => match health.first_problem(cx) {
+            None if cx.state.rollout.untried.is_none() => {
+                Some((CommitState::Success, "the cluster is healthy with it".into()))
+            }
+            Some(problem) if is_pending && cx.state.now_ms >= entry.since_ms + HEALTHY_WITHIN_MS => {
+                Some((CommitState::Failure, format!("not healthy after {} min: {problem}", HEALTHY_WITHIN_MS / 60_000)))
+            }
+            Some(_) | None => None,
+        },
     }
 }

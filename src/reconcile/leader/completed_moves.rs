@@ -2,49 +2,57 @@
 //!
 //! Input: the overrides and claims of the newest state. Output: commands that clear the overrides.
 
-use crate::Node;
-use hafen_model::Role;
+use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_plan as plan;
-use hafen_state::{AssignedPlacement, Claim, ClaimKey, Command, OverrideKind, OverrideScope};
+use hafen_state::{Claim, ClaimKey, Command, OverrideKind, OverrideScope, State};
 
-impl Node {
-    /// Clears each `Move` and `Ban` without an expiry time once the resource runs where the operator wants it.
-    pub(crate) fn clear_completed_moves(&self) -> Vec<Command> {
-        let Some(spec) = self.state.spec() else { return Vec::new() };
-        let awaits_role = |key: &ClaimKey, claim: &Claim| {
-            let is_promotion = |assigned: &Option<AssignedPlacement>| {
-                assigned.as_ref().is_some_and(|assigned| assigned.role == Role::Promoted)
-            };
-            spec.files.decides_roles(&key.instance.resource)
-                && claim.role != Role::Promoted
-                && plan::assign(spec, &self.state).placements.get(&key.instance).is_some_and(is_promotion)
-        };
-        let is_completed = |scope: &OverrideScope, kind: &OverrideKind| {
-            let OverrideScope::Resource(resource) = scope else { return false };
-            let claims = || spec.primitives_of(resource).into_iter().map(|primitive| self.state.claims_of(primitive));
-            match kind {
-                OverrideKind::Move { to: target_node } => claims().all(|mut claims| {
-                    claims
-                        .any(|(key, claim)| &key.node == target_node && claim.is_running() && !awaits_role(key, claim))
-                }),
-                OverrideKind::Ban { node } => {
-                    claims().all(|mut claims| claims.any(|(key, claim)| &key.node != node && claim.is_running()))
-                }
-                OverrideKind::Drain
-                | OverrideKind::Maintenance
-                | OverrideKind::Disarm
-                | OverrideKind::Stop
-                | OverrideKind::Shutdown
-                | OverrideKind::Fence
-                | OverrideKind::TestFence { .. }
-                | OverrideKind::Suspend => false,
-            }
-        };
-        let finished = self
-            .state
-            .overrides
-            .iter()
-            .filter(|(_, entry)| entry.expires_ms.is_none() && is_completed(&entry.scope, &entry.kind));
-        finished.map(|(id, _)| Command::ClearOverride { id: *id, by: "done".into() }).collect()
+/// Clears each `Move` and `Ban` without an expiry time once the resource runs where the operator wants it.
+pub(super) fn clear_commands(state: &State) -> Vec<Command> {
+    let mut commands = Vec::new();
+    let Some(spec) = state.spec() else { return commands };
+    for (id, entry) in &state.overrides {
+        if entry.expires_ms.is_none()
+            && let OverrideScope::Resource(resource) = &entry.scope
+            && is_completed(spec, state, resource, &entry.kind)
+        {
+            commands.push(Command::ClearOverride { id: *id, by: "done".into() });
+        }
     }
+    commands
+}
+
+fn is_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &OverrideKind) -> bool {
+    let mut primitives = spec.primitives_of(resource).into_iter();
+    match kind {
+        OverrideKind::Move { to } => primitives.all(|primitive| has_arrived(spec, state, primitive, to)),
+        OverrideKind::Ban { node } => primitives.all(|primitive| runs_elsewhere(state, primitive, node)),
+        OverrideKind::Drain
+        | OverrideKind::Maintenance
+        | OverrideKind::Disarm
+        | OverrideKind::Stop
+        | OverrideKind::Shutdown
+        | OverrideKind::Fence
+        | OverrideKind::TestFence { .. }
+        | OverrideKind::Suspend => false,
+    }
+}
+
+/// Whether a resource runs on this node, in the role that it should have.
+fn has_arrived(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> bool {
+    let mut claims = state.claims_of(resource);
+    claims.any(|(key, claim)| &key.node == node && claim.is_running() && !awaits_promotion(spec, state, key, claim))
+}
+
+/// Whether a resource runs on another node than this one.
+fn runs_elsewhere(state: &State, resource: &ResourceId, node: &NodeId) -> bool {
+    state.claims_of(resource).any(|(key, claim)| &key.node != node && claim.is_running())
+}
+
+/// Whether the files of an instance decide its role, and the plan wants it promoted.
+fn awaits_promotion(spec: &Spec, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
+    if !spec.files.decides_roles(&key.instance.resource) || claim.role == Role::Promoted {
+        return false;
+    }
+    let plan = plan::assign(spec, state);
+    matches!(plan.placements.get(&key.instance), Some(Some(placement)) if placement.role == Role::Promoted)
 }

@@ -1,29 +1,30 @@
 //! Which nodes keep up with the log. Heartbeats alone do not show that, because the log comes over TCP.
 //!
-//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: the nodes that have
-//! fallen behind, since when and why ([`Lag`]); for the leader, which of them count as lost; and whether this node
+//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: the nodes that
+//! have fallen behind, since when and why ([`Lag`]); for the leader, which of them count as lost; and whether this node
 //! itself does.
 //!
 //! A node is compared with what more than half of the voters had applied some time ago. So an idle log is no lag, and
 //! neither is a follower that is a moment behind. Nothing is counted while no majority follows one leader: then the
-//! whole cluster stands still, and no single node is to blame. So no node is fenced because the leader is cut off or
+//! whole cluster is stalled, and no single node is to blame. So no node is fenced because the leader is cut off or
 //! because all TCP fails. No node is fenced either if it loses only its link to the leader, heartbeats included: the
 //! other nodes still reach both.
 //!
 //! A node applies these rules to itself too. If it is lost by them, it acts as if it heard no other node, so its
 //! services are handled as without a quorum ([`crate::isolation`]).
-//!
-//! The heartbeats also carry the nodes' clocks. The cluster uses the time that the clocks of more than half of the
-//! voters have reached.
 
-use crate::{Effect, Event, Node};
+mod clocks;
+
+use crate::context::Context;
+use crate::output::Output;
+use crate::problems::Problem;
 use hafen_heartbeat::contacts;
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_heartbeat::datagram::ReportedLogProgress;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{BootId, NodeId};
-use hafen_state::port::ProposeError;
-use hafen_state::{Membership, NodeState, SECTIONS_LEVEL};
+use hafen_model::{BootId, LogIndex, NodeId};
+use hafen_state::port::{Applied, Leadership, ProposeError};
+use hafen_state::{Membership, SECTIONS_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -43,9 +44,6 @@ const MAJORITY_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// A proposal that reaches no leader fails after 10 s and is made again. If there is no new failure within this time,
 /// the command is no longer wanted.
 const PROPOSAL_RETRY_WINDOW: Duration = Duration::from_secs(12);
-/// A clock that differs by more than this is reported. Change windows are set in minutes, and synchronized clocks
-/// differ by milliseconds.
-const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 
 /// What the heartbeats say about the log at one moment. The daemon takes this reading.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -66,29 +64,36 @@ pub struct PeerProgress {
 }
 
 impl ProgressSnapshot {
+    /// Converts the table of heartbeats to the values at the moment of its last reading.
     pub fn from_table(table: &contacts::HeartbeatContacts, majority_ack_age: Option<Duration>) -> Self {
-        let to_peer_progress = |(name, contact): (&NodeId, &contacts::HeartbeatContact)| {
-            let boot = contact.current_boot()?;
-            let add_elapsed = |ms: u32, elapsed_ms: u32| if ms == 0 { 0 } else { ms.saturating_add(elapsed_ms) };
-            let progress = boot.log_progress.map(|(progress, at)| {
-                let age = table.as_of.saturating_sub(at).as_millis();
-                let elapsed_ms = u32::try_from(age).unwrap_or(u32::MAX);
-                let (leaderless_ms, unreachable_ms) = (
-                    add_elapsed(progress.leaderless_ms, elapsed_ms),
-                    add_elapsed(progress.proposals_stalled_ms, elapsed_ms),
-                );
-                ReportedLogProgress {
-                    leaderless_ms,
-                    proposals_stalled_ms: unreachable_ms,
-                    wall_ms: progress.wall_ms.saturating_add(elapsed_ms.into()),
-                    ..progress
-                }
-            });
-            let age = table.as_of.saturating_sub(boot.last_heard.max(table.listening_since));
-            Some((name.clone(), PeerProgress { boot: boot.incarnation.boot.clone(), age, progress }))
-        };
-        Self { peers: table.peers.iter().filter_map(to_peer_progress).collect(), majority_ack_age }
+        let mut peers = BTreeMap::new();
+        for (name, contact) in &table.peers {
+            let Some(boot) = contact.current_boot() else { continue };
+            let peer = PeerProgress {
+                boot: boot.incarnation.boot.clone(),
+                age: table.silence_since(boot.last_heard),
+                progress: boot
+                    .log_progress
+                    .map(|(progress, heard_at)| extrapolate(progress, table.as_of.saturating_sub(heard_at))),
+            };
+            peers.insert(name.clone(), peer);
+        }
+        Self { peers, majority_ack_age }
     }
+}
+
+/// What a peer would report now if nothing had changed since a report of this age.
+fn extrapolate(mut progress: ReportedLogProgress, age: Duration) -> ReportedLogProgress {
+    let age_ms = saturating_ms(age);
+    // 0 means that the peer does not have the problem.
+    if progress.leaderless_ms > 0 {
+        progress.leaderless_ms = progress.leaderless_ms.saturating_add(age_ms);
+    }
+    if progress.proposals_stalled_ms > 0 {
+        progress.proposals_stalled_ms = progress.proposals_stalled_ms.saturating_add(age_ms);
+    }
+    progress.wall_ms = progress.wall_ms.saturating_add(age_ms.into());
+    progress
 }
 
 /// Why a node does not keep up.
@@ -116,6 +121,19 @@ pub struct Lag {
 }
 
 impl Lag {
+    fn new(cx: &Context, name: &NodeId, cause: LagCause, since: Duration) -> Self {
+        let node = name.clone();
+        let leader = cx.leadership.leader.as_ref().filter(|leader| *leader != name);
+        if cause == LagCause::LeaderUnreachable
+            && let Some(leader) = leader
+        {
+            let port = port_of(cx, leader);
+            return Self { node, cause, since, port, from_node: name.to_string(), to_node: leader.to_string() };
+        }
+        let from_node = leader.map_or_else(|| "the others".to_owned(), ToString::to_string);
+        Self { node, cause, since, port: port_of(cx, name), from_node, to_node: name.to_string() }
+    }
+
     /// Whether both say the same, except for the time since when.
     pub fn eq_ignoring_time(&self, other: &Self) -> bool {
         *self == Self { since: self.since, ..other.clone() }
@@ -146,352 +164,342 @@ impl Lag {
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogProgressTracker {
     snapshot: ProgressSnapshot,
-    /// When `paces` was read, by this node's monotonic clock. Its wall clock may have jumped since then.
+    /// When `snapshot` was read, by this node's monotonic clock. Its wall clock may have jumped since then.
     read_at: Duration,
     leaderless_since: Option<Duration>,
-    leader_and_term: (Option<NodeId>, u64),
-    /// The first and the last proposal that reached no leader, since the last one that did.
-    undelivered_proposals: Option<(Duration, Duration)>,
+    /// The leader and the term that `undelivered_proposals` is about.
+    leader: Option<NodeId>,
+    term: u64,
+    undelivered_proposals: Option<UndeliveredProposals>,
     /// Since when a majority of the voters says that it follows one leader.
     majority_since: Option<Duration>,
-    /// Nodes that are behind: the index that a majority had applied when the lag began, and when that was.
-    behind: BTreeMap<NodeId, (u64, Duration)>,
+    behind: BTreeMap<NodeId, CatchUpGoal>,
     /// Since when each peer has been heard without a gap.
     heard_since: BTreeMap<NodeId, Duration>,
     is_lost: bool,
 }
 
+/// The first and the last proposal that reached no leader, since the last one that did.
+#[derive(Debug, Clone, Copy)]
+struct UndeliveredProposals {
+    first_at: Duration,
+    last_at: Duration,
+}
+
+/// What a node that is behind must apply: the index that a majority had applied when the lag began.
+#[derive(Debug, Clone, Copy)]
+struct CatchUpGoal {
+    index: u64,
+    behind_since: Duration,
+}
+
 impl LogProgressTracker {
-    pub fn observe_event(&mut self, event: &Event, now: Duration) {
-        if let Event::ProposalAnswered { result, .. } = event {
-            match result {
-                Ok(_) => self.undelivered_proposals = None,
-                Err(ProposeError::NoLeader) => {
-                    let recent_failures = self
-                        .undelivered_proposals
-                        .filter(|(_, last)| now.saturating_sub(*last) <= PROPOSAL_RETRY_WINDOW);
-                    self.undelivered_proposals = Some((recent_failures.map_or(now, |(since, _)| since), now));
-                }
-                // The proposal reached the leader, or may have.
-                Err(ProposeError::Unknown(_) | ProposeError::TooLarge { .. }) => {}
+    /// Records whether a proposal reached the leader.
+    pub fn on_proposal_answered(&mut self, result: &Result<Applied, ProposeError>, now: Duration) {
+        match result {
+            Ok(_) => self.undelivered_proposals = None,
+            Err(ProposeError::NoLeader) => {
+                let first_at = self.recent_undelivered_proposals(now).map_or(now, |undelivered| undelivered.first_at);
+                self.undelivered_proposals = Some(UndeliveredProposals { first_at, last_at: now });
             }
+            // The proposal reached the leader, or may have.
+            Err(ProposeError::Unknown(_) | ProposeError::TooLarge { .. }) => {}
         }
-        // With a new leader, count from the beginning whether this node reaches it.
-        if let Event::Leadership(leadership) = event
-            && (&leadership.leader, leadership.term) != (&self.leader_and_term.0, self.leader_and_term.1)
-        {
-            self.leader_and_term = (leadership.leader.clone(), leadership.term);
+    }
+
+    /// With a new leader, counts from the beginning whether this node reaches it.
+    pub fn on_leadership(&mut self, leadership: &Leadership) {
+        if leadership.leader != self.leader || leadership.term != self.term {
+            self.leader = leadership.leader.clone();
+            self.term = leadership.term;
             self.undelivered_proposals = None;
         }
     }
 
-    /// Takes a reading of the heartbeats.
     pub fn update_snapshot(&mut self, snapshot: ProgressSnapshot, now: Duration) {
-        (self.snapshot, self.read_at) = (snapshot, now);
+        self.snapshot = snapshot;
+        self.read_at = now;
     }
-}
 
-/// The highest value that more than half of the voters have reached. `each`: one value per voter. None counts as the
-/// lowest value.
-fn reached_by_majority<T: Ord + Copy>(values: impl Iterator<Item = Option<T>>) -> Option<T> {
-    let mut values: Vec<Option<T>> = values.collect();
-    values.sort_unstable_by(|a, b| b.cmp(a));
-    values.get(values.len() / 2).copied().flatten()
-}
+    /// Records which nodes keep up, and whether this one is lost.
+    pub fn update(&mut self, cx: &Context, out: &mut Output) {
+        // After a stall, this daemon does not know what happened in the meantime, so all periods begin again.
+        let has_stalled = cx.is_in_stall_grace();
+        if has_stalled {
+            self.leaderless_since = None;
+            self.undelivered_proposals = None;
+        }
+        if self.has_leader(cx) {
+            self.leaderless_since = None;
+        } else {
+            self.leaderless_since.get_or_insert(cx.now);
+        }
+        let follower_count = cx.leadership.voters.iter().filter(|voter| self.follows_leader(cx, voter)).count();
+        if !has_stalled && cx.is_majority(follower_count) {
+            self.majority_since.get_or_insert(cx.now);
+        } else {
+            self.majority_since = None;
+        }
+        let previous = std::mem::take(&mut self.heard_since);
+        for name in cx.state.nodes.keys() {
+            if !has_stalled && self.is_heard_or_self(cx, name) {
+                self.heard_since.insert(name.clone(), previous.get(name).copied().unwrap_or(cx.now));
+            }
+        }
+        self.behind = self.nodes_behind(cx);
+        let is_lost = self.fatal_lag(cx, cx.node()).is_some();
+        if is_lost && !self.is_lost {
+            out.log("this node does not follow the log any more, and others do: it goes on as without a quorum");
+        }
+        self.is_lost = is_lost;
+    }
 
-impl Node {
+    /// Whether this node has not kept up for so long that the others decide without it.
+    pub fn is_lost(&self) -> bool {
+        self.is_lost
+    }
+
     /// What this node reports about itself in its heartbeats. None until all members can read it.
-    pub fn own_pace(&self) -> Option<LocalLogProgress> {
-        // A single failed proposal that was not repeated says nothing about the present.
-        let is_ongoing = |(first, last): &(Duration, Duration)| {
-            last > first && self.now.saturating_sub(*last) <= PROPOSAL_RETRY_WINDOW
+    pub fn own_progress(&self, cx: &Context) -> Option<LocalLogProgress> {
+        if cx.state.feature_level < SECTIONS_LEVEL {
+            return None;
+        }
+        let proposals_stalled_since = match self.recent_undelivered_proposals(cx.now) {
+            Some(undelivered) if undelivered.last_at > undelivered.first_at => Some(undelivered.first_at),
+            // A single failed proposal that was not repeated says nothing about the present.
+            Some(_) | None => None,
         };
-        let undelivered_proposals = self.log_progress.undelivered_proposals.filter(is_ongoing);
-        (self.state.feature_level >= SECTIONS_LEVEL).then(|| LocalLogProgress {
-            applied_index: self.state.index.0,
-            leaderless_since: self.log_progress.leaderless_since,
-            proposals_stalled_since: undelivered_proposals.map(|(since, _)| since),
-            is_leader: self.leadership.is_self && self.log_progress.leaderless_since.is_none(),
+        Some(LocalLogProgress {
+            applied_index: cx.state.index.0,
+            leaderless_since: self.leaderless_since,
+            proposals_stalled_since,
+            is_leader: cx.leadership.is_self && self.leaderless_since.is_none(),
         })
     }
 
-    /// Whether a peer has applied this entry, as far as its heartbeats say. True if it is not heard directly: then nothing
-    /// is known against it.
-    pub(crate) fn has_applied(&self, peer: &NodeId, index: hafen_model::LogIndex) -> bool {
-        let heard_peer = self.log_progress.snapshot.peers.get(peer).filter(|peer| peer.age <= self.suspect_after());
-        heard_peer.is_none_or(|peer| peer.progress.is_some_and(|progress| progress.applied >= index.0))
+    /// Whether a peer has applied this entry, as far as its heartbeats say. True if it is not heard directly, because
+    /// then nothing says otherwise.
+    pub fn has_applied(&self, cx: &Context, peer: &NodeId, index: LogIndex) -> bool {
+        let Some(peer) = self.snapshot.peers.get(peer) else { return true };
+        peer.age > cx.suspect_after() || peer.progress.is_some_and(|progress| progress.applied >= index.0)
     }
 
-    /// Whether this node has a leader and has applied what most voters have. If its daemon stood still, most voters
-    /// must also have answered it since then.
-    pub(crate) fn is_up_to_date(&self) -> bool {
-        let (tracker, voters, me) = (&self.log_progress, &self.leadership.voters, &self.config.node);
-        let has_answered = |voter: &NodeId, seq: u64| {
-            self.state
-                .nodes
-                .get(voter)
-                .is_some_and(|node_state| self.contacts.has_echoed(voter, &node_state.incarnation.boot, seq))
-        };
-        let count_answers = |seq| voters.iter().filter(|voter| *voter == me || has_answered(voter, seq)).count();
-        self.seq_after_stall.is_none_or(|seq| count_answers(seq) > voters.len() / 2)
-            && tracker.leaderless_since.is_none()
-            && !tracker.behind.contains_key(me)
-            && !self.is_recovering()
-    }
-
-    /// Notes which nodes keep up. This comes before all other decisions, because a node that does not keep up must act
-    /// as if it were alone.
-    pub(crate) fn track_log_progress(&mut self) {
-        let leadership = &self.leadership;
-        let has_majority_ack = !leadership.is_self
-            || self.log_progress.snapshot.majority_ack_age.is_none_or(|age| age <= MAJORITY_ACK_TIMEOUT);
-        let has_leader = leadership.leader.is_some() && has_majority_ack;
-        let now = self.now;
-        // After a standstill, this daemon does not know whether there was a leader in the meantime.
-        let is_awake = now >= self.stall_grace_until;
-        self.log_progress.leaderless_since =
-            self.log_progress.leaderless_since.filter(|_| is_awake).or(Some(now)).filter(|_| !has_leader);
-        if !is_awake {
-            self.log_progress.undelivered_proposals = None;
-        }
-        let voters = &leadership.voters;
-        let majority_follows = voters.iter().filter(|voter| self.follows_leader(voter)).count() > voters.len() / 2;
-        let since = self.log_progress.majority_since.unwrap_or(now);
-        self.log_progress.majority_since = (is_awake && majority_follows).then_some(since);
-        let heard_nodes = self.state.nodes.keys().filter(|name| is_awake && self.is_heard_or_self(name));
-        let first_heard_at = |name: &NodeId| self.log_progress.heard_since.get(name).copied().unwrap_or(now);
-        self.log_progress.heard_since = heard_nodes.map(|name| (name.clone(), first_heard_at(name))).collect();
-        self.log_progress.behind = self.nodes_behind();
-        let me = self.config.node.clone();
-        let is_lost = self.fatal_lag(&me).is_some();
-        if is_lost && !self.log_progress.is_lost {
-            let text = "this node does not follow the log any more, and others do: it goes on as without a quorum";
-            self.effects.push(Effect::Log { key: None, text: text.into() });
-        }
-        self.log_progress.is_lost = is_lost;
-        if is_lost {
-            // The nodes that are heard decide without this node, so it must not count them for a quorum.
-            self.contacts.peers.clear();
-        }
-    }
-
-    fn nodes_behind(&self) -> BTreeMap<NodeId, (u64, Duration)> {
-        let applied_index_of = |name: &NodeId| self.progress_of(name).map(|progress| progress.applied);
-        let majority_index = reached_by_majority(self.leadership.voters.iter().map(applied_index_of));
-        let Some(majority_index) = majority_index.filter(|_| self.log_progress.majority_since.is_some()) else {
-            return BTreeMap::new();
-        };
-        let catch_up_goal = |name: &NodeId| {
-            // A node that reports nothing has applied nothing.
-            let applied = applied_index_of(name).unwrap_or(0);
-            let previous_goal = self.log_progress.behind.get(name).filter(|(goal_index, _)| applied < *goal_index);
-            previous_goal.copied().or_else(|| (applied < majority_index).then_some((majority_index, self.now)))
-        };
-        let heard_nodes = self.state.nodes.keys().filter(|name| self.is_heard_or_self(name));
-        heard_nodes.filter_map(|name| Some((name.clone(), catch_up_goal(name)?))).collect()
-    }
-
-    /// What the heartbeats say about a peer, if its current boot is heard.
-    fn heard_peer(&self, name: &NodeId) -> Option<&PeerProgress> {
-        let (peer, node) = (self.log_progress.snapshot.peers.get(name)?, self.state.nodes.get(name)?);
-        (peer.boot == node.incarnation.boot && peer.age <= self.suspect_after()).then_some(peer)
-    }
-
-    /// Whether the current boot of a node is heard, or the node is this one.
-    fn is_heard_or_self(&self, name: &NodeId) -> bool {
-        if name == &self.config.node { self.state.nodes.contains_key(name) } else { self.heard_peer(name).is_some() }
-    }
-
-    fn progress_of(&self, name: &NodeId) -> Option<ReportedLogProgress> {
-        if name != &self.config.node {
-            return self.heard_peer(name)?.progress;
-        }
-        let own_progress = self.own_pace()?;
-        let elapsed_ms = |since: Option<Duration>| since.map_or(0, |since| self.now.saturating_sub(since).as_millis());
-        let elapsed_ms = |since| u32::try_from(elapsed_ms(since)).unwrap_or(u32::MAX);
-        let (leaderless_ms, unreachable_ms) =
-            (elapsed_ms(own_progress.leaderless_since), elapsed_ms(own_progress.proposals_stalled_since));
-        Some(ReportedLogProgress {
-            applied: own_progress.applied_index,
-            leaderless_ms,
-            proposals_stalled_ms: unreachable_ms,
-            leads: own_progress.is_leader,
-            wall_ms: self.wall_ms,
-        })
+    /// Whether this node has a leader and has applied what most voters have. If its daemon stalled, most voters must
+    /// also have answered it since then.
+    pub fn is_up_to_date(&self, cx: &Context) -> bool {
+        cx.seq_after_stall.is_none_or(|seq| has_majority_echoed(cx, seq))
+            && self.leaderless_since.is_none()
+            && !self.behind.contains_key(cx.node())
+            && !cx.is_recovering()
     }
 
     /// Whether a node reports that it is in touch with a leader, or was until a moment ago.
-    pub(crate) fn follows_leader(&self, name: &NodeId) -> bool {
-        let is_in_touch = |progress: ReportedLogProgress| {
-            u128::from(progress.leaderless_ms.max(progress.proposals_stalled_ms)) <= MAX_ELECTION_TIME.as_millis()
-        };
-        self.progress_of(name).is_some_and(is_in_touch)
+    pub fn follows_leader(&self, cx: &Context, name: &NodeId) -> bool {
+        let Some(progress) = self.progress_of(cx, name) else { return false };
+        u128::from(progress.leaderless_ms.max(progress.proposals_stalled_ms)) <= MAX_ELECTION_TIME.as_millis()
+    }
+
+    /// Why a node that is heard does not count as online. Always None for a node that the quorum depends on.
+    pub fn fatal_lag(&self, cx: &Context, name: &NodeId) -> Option<Lag> {
+        let mut lags = self.lags(cx, name).into_iter();
+        let (cause, since) = lags.find(|(cause, since)| self.has_lagged_too_long(cx, name, *cause, *since))?;
+        let other_voters = cx.leadership.voters.iter().filter(|voter| *voter != name);
+        let other_followers = other_voters.filter(|voter| self.follows_leader(cx, voter)).count();
+        if !cx.is_majority(other_followers) || !self.hears_the_leader(cx, name) || planted(Planted::HeardIsOnline) {
+            return None;
+        }
+        Some(Lag::new(cx, name, cause, since))
+    }
+
+    /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
+    pub fn is_leaderless(&self, cx: &Context) -> bool {
+        self.leaderless_since.is_some_and(|since| cx.elapsed(since) >= SHOW_LAG_AFTER)
+    }
+
+    /// Since when the state of this node may be stale, because it has no quorum or no leader.
+    pub fn stale_since(&self, cx: &Context) -> Option<Duration> {
+        if !cx.is_isolated() && !self.is_leaderless(cx) {
+            return None;
+        }
+        [cx.isolated_since, self.leaderless_since].into_iter().flatten().min()
+    }
+
+    /// The problem if most voters are heard but none of them leads.
+    pub fn no_leader_problem(&self, cx: &Context) -> Option<Problem> {
+        let hears_majority = cx.leadership.voters.len() > 1 && cx.is_majority(cx.heard_voter_count());
+        if self.is_leaderless(cx) && hears_majority && self.majority_since.is_none() {
+            return Some(Problem::NoLeader { port: port_of(cx, cx.node()) });
+        }
+        None
+    }
+
+    /// The nodes that are heard but do not keep up, for people.
+    pub fn lagging_nodes(&self, cx: &Context) -> Vec<Lag> {
+        let mut lagging = Vec::new();
+        for (name, node) in &cx.state.nodes {
+            // For a suspect node, the log already has the reason.
+            if !matches!(node.membership, Membership::Online | Membership::Joining) {
+                continue;
+            }
+            let mut lags = self.lags(cx, name).into_iter();
+            if let Some((cause, since)) = lags.find(|(_, since)| cx.elapsed(*since) >= SHOW_LAG_AFTER) {
+                lagging.push(Lag::new(cx, name, cause, since));
+            }
+        }
+        lagging
+    }
+
+    fn recent_undelivered_proposals(&self, now: Duration) -> Option<UndeliveredProposals> {
+        self.undelivered_proposals
+            .filter(|undelivered| now.saturating_sub(undelivered.last_at) <= PROPOSAL_RETRY_WINDOW)
+    }
+
+    /// Whether this node knows a leader. It counts as its own leader only while a majority answers it.
+    fn has_leader(&self, cx: &Context) -> bool {
+        let has_lost_majority =
+            cx.leadership.is_self && self.snapshot.majority_ack_age.is_some_and(|age| age > MAJORITY_ACK_TIMEOUT);
+        cx.leadership.leader.is_some() && !has_lost_majority
+    }
+
+    /// The nodes that are heard and have not applied what a majority has, or had when their lag began.
+    fn nodes_behind(&self, cx: &Context) -> BTreeMap<NodeId, CatchUpGoal> {
+        let mut behind = BTreeMap::new();
+        if self.majority_since.is_none() {
+            return behind;
+        }
+        let applied_indexes = cx.leadership.voters.iter().map(|voter| self.applied_index(cx, voter));
+        let Some(majority_index) = reached_by_majority(applied_indexes) else { return behind };
+        for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
+            // A node that reports nothing has applied nothing.
+            let applied = self.applied_index(cx, name).unwrap_or(0);
+            if let Some(goal) = self.behind.get(name)
+                && applied < goal.index
+            {
+                behind.insert(name.clone(), *goal);
+            } else if applied < majority_index {
+                behind.insert(name.clone(), CatchUpGoal { index: majority_index, behind_since: cx.now });
+            }
+        }
+        behind
+    }
+
+    /// What the heartbeats say about a peer, if its current boot is heard.
+    fn heard_peer(&self, cx: &Context, name: &NodeId) -> Option<&PeerProgress> {
+        let node = cx.state.nodes.get(name)?;
+        self.snapshot
+            .peers
+            .get(name)
+            .filter(|peer| peer.boot == node.incarnation.boot && peer.age <= cx.suspect_after())
+    }
+
+    /// Whether the current boot of a node is heard, or the node is this one.
+    fn is_heard_or_self(&self, cx: &Context, name: &NodeId) -> bool {
+        if name == cx.node() { cx.own_node().is_some() } else { self.heard_peer(cx, name).is_some() }
+    }
+
+    /// What a node, which may be this one, reports about itself.
+    fn progress_of(&self, cx: &Context, name: &NodeId) -> Option<ReportedLogProgress> {
+        if name != cx.node() {
+            return self.heard_peer(cx, name)?.progress;
+        }
+        let own = self.own_progress(cx)?;
+        Some(ReportedLogProgress {
+            applied: own.applied_index,
+            leaderless_ms: own.leaderless_since.map_or(0, |since| saturating_ms(cx.elapsed(since))),
+            proposals_stalled_ms: own.proposals_stalled_since.map_or(0, |since| saturating_ms(cx.elapsed(since))),
+            leads: own.is_leader,
+            wall_ms: cx.wall_ms,
+        })
+    }
+
+    fn applied_index(&self, cx: &Context, name: &NodeId) -> Option<u64> {
+        Some(self.progress_of(cx, name)?.applied)
     }
 
     /// Since when a node does not keep up while a majority does, for each cause.
-    fn lags(&self, name: &NodeId) -> impl Iterator<Item = (LagCause, Duration)> {
+    fn lags(&self, cx: &Context, name: &NodeId) -> Vec<(LagCause, Duration)> {
+        let mut lags = Vec::new();
+        let Some(majority_since) = self.majority_since else { return lags };
         // When a node is heard again after a gap, its first reports are about the time of the gap. So count only from
         // when it is heard again.
-        let counts_since = self.log_progress.majority_since.zip(self.log_progress.heard_since.get(name).copied());
-        let progress = self.progress_of(name).unwrap_or_default();
-        let time_before_now = |ms: u32| (ms > 0).then(|| self.now.saturating_sub(Duration::from_millis(ms.into())));
-        let behind_since = self.log_progress.behind.get(name).map(|(_, since)| *since);
-        let causes = [
-            (LagCause::NoLeader, time_before_now(progress.leaderless_ms)),
-            (LagCause::LeaderUnreachable, time_before_now(progress.proposals_stalled_ms)),
-            (LagCause::Behind, behind_since),
-        ];
-        causes
-            .into_iter()
-            .filter_map(move |(cause, since)| Some((cause, since?.max(counts_since?.0).max(counts_since?.1))))
+        let Some(&heard_since) = self.heard_since.get(name) else { return lags };
+        let counts_from = majority_since.max(heard_since);
+        let progress = self.progress_of(cx, name).unwrap_or_default();
+        for (cause, duration_ms) in
+            [(LagCause::NoLeader, progress.leaderless_ms), (LagCause::LeaderUnreachable, progress.proposals_stalled_ms)]
+        {
+            if duration_ms > 0 {
+                let since = cx.now.saturating_sub(Duration::from_millis(duration_ms.into()));
+                lags.push((cause, since.max(counts_from)));
+            }
+        }
+        if let Some(goal) = self.behind.get(name) {
+            lags.push((LagCause::Behind, goal.behind_since.max(counts_from)));
+        }
+        lags
+    }
+
+    /// Whether a lag has lasted so long that the node is lost. The time before its last join does not count.
+    fn has_lagged_too_long(&self, cx: &Context, name: &NodeId, cause: LagCause, since: Duration) -> bool {
+        let limit = match cause {
+            LagCause::NoLeader | LagCause::LeaderUnreachable => LOST_AFTER,
+            LagCause::Behind => self.allowed_time_behind(cx, name),
+        };
+        cx.elapsed(since).min(cx.joins.time_since_join(name, cx.now)) >= limit.max(cx.suspect_after())
+    }
+
+    /// How long a node may be behind. A daemon that has just started gets more time: it may have to read the whole log,
+    /// or to end what an earlier daemon left.
+    fn allowed_time_behind(&self, cx: &Context, name: &NodeId) -> Duration {
+        let joined_at = cx.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
+        let has_caught_up = self.applied_index(cx, name).is_some_and(|applied| applied >= joined_at);
+        if has_caught_up { MAX_TIME_BEHIND } else { MAX_TIME_BEHIND.max(cx.join_grace()) }
     }
 
     /// Whether a node hears the leader. If it does not, the link between these two has failed, and the other nodes may
     /// still hear both.
-    fn hears_the_leader(&self, name: &NodeId) -> bool {
-        let within = self.suspect_after();
-        let me = &self.config.node;
-        if name == me {
-            let is_leader = |(name, peer): (&NodeId, &PeerProgress)| {
-                peer.progress.is_some_and(|peer_progress| peer_progress.leads) && self.is_heard_or_self(name)
-            };
-            return self.leadership.is_self || self.log_progress.snapshot.peers.iter().any(is_leader);
+    fn hears_the_leader(&self, cx: &Context, name: &NodeId) -> bool {
+        if name == cx.node() {
+            return cx.leadership.is_self || self.hears_a_leading_peer(cx);
         }
-        let boot = &self.config.incarnation.boot;
-        !self.leadership.is_self || self.contacts.reports_hearing(name, me, boot, within) == Some(true)
+        !cx.leadership.is_self
+            || cx.contacts.reports_hearing(name, cx.node(), &cx.incarnation().boot, cx.suspect_after()) == Some(true)
     }
 
-    /// Why a node that is heard does not count as online. Always None for a node that the quorum depends on.
-    pub(crate) fn fatal_lag(&self, name: &NodeId) -> Option<Lag> {
-        let exceeds_limit = |(cause, since): &(LagCause, Duration)| {
-            let since_join = self.leader_duties.time_since_join(name, self.now);
-            let limit = match cause {
-                LagCause::NoLeader | LagCause::LeaderUnreachable => LOST_AFTER,
-                LagCause::Behind => self.allowed_time_behind(name),
-            };
-            self.now.saturating_sub(*since).min(since_join) >= limit.max(self.suspect_after())
-        };
-        let (cause, since) = self.lags(name).find(exceeds_limit)?;
-        let voters = &self.leadership.voters;
-        let other_followers = voters.iter().filter(|voter| *voter != name && self.follows_leader(voter)).count();
-        let is_lost =
-            other_followers > voters.len() / 2 && self.hears_the_leader(name) && !planted(Planted::HeardIsOnline);
-        is_lost.then(|| self.build_lag(name, cause, since))
-    }
-
-    /// How long this node may be behind. A daemon that has just started gets more time: it may have to read the whole
-    /// log, or to end what an earlier daemon left.
-    fn allowed_time_behind(&self, name: &NodeId) -> Duration {
-        let joined_at = self.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
-        let caught_up = self.progress_of(name).is_some_and(|progress| progress.applied >= joined_at);
-        let grace = self.state.spec().map_or(crate::leader::DEFAULT_JOIN_GRACE, |spec| spec.cluster.join_grace);
-        if caught_up { MAX_TIME_BEHIND } else { MAX_TIME_BEHIND.max(grace) }
-    }
-
-    /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
-    pub fn is_unled(&self) -> bool {
-        self.log_progress.leaderless_since.is_some_and(|since| self.now.saturating_sub(since) >= SHOW_LAG_AFTER)
-    }
-
-    /// Since when the log has told this node nothing new, because it has no quorum or no leader.
-    pub fn untold_since(&self) -> Option<Duration> {
-        let unled = self.log_progress.leaderless_since.filter(|_| self.is_isolated() || self.is_unled());
-        [self.isolation.isolated_since, unled].into_iter().flatten().min()
-    }
-
-    /// The message for people if most voters are heard but none of them leads. Then the network is the cause, not a
-    /// lost machine.
-    pub(crate) fn no_leader_problem(&self) -> Option<String> {
-        let (voters, me, within) = (&self.leadership.voters, &self.config.node, self.suspect_after());
-        let heard_voters = voters.iter().filter(|voter| *voter == me || self.contacts.hears(voter, within)).count();
-        let is_stuck = self.is_unled() && heard_voters > voters.len() / 2 && voters.len() > 1;
-        (is_stuck && self.log_progress.majority_since.is_none()).then(|| {
-            let port = self.state.admitted.get(&self.config.node).map_or(0, |admitted| admitted.port);
-            format!("most voters are heard, but none of them leads: is TCP port {port} open between them?")
-        })
-    }
-
-    /// The nodes that are heard but do not keep up, for people.
-    pub fn laggards(&self) -> Vec<Lag> {
-        let is_worth_showing = |(_, since): &(LagCause, Duration)| self.now.saturating_sub(*since) >= SHOW_LAG_AFTER;
-        let lag_of = |name: &NodeId| {
-            self.lags(name).find(is_worth_showing).map(|(cause, since)| self.build_lag(name, cause, since))
-        };
-        // For a suspect node, the log already has the reason.
-        let is_member = |node: &NodeState| matches!(node.membership, Membership::Online | Membership::Joining);
-        self.state.nodes.iter().filter(|(_, node)| is_member(node)).filter_map(|(name, _)| lag_of(name)).collect()
-    }
-
-    fn build_lag(&self, name: &NodeId, cause: LagCause, since: Duration) -> Lag {
-        let leader = self.leadership.leader.as_ref().filter(|leader| *leader != name);
-        let other_end = leader.map_or_else(|| "the others".to_owned(), ToString::to_string);
-        let port_of = |node: &NodeId| self.state.admitted.get(node).map_or(0, |admitted| admitted.port);
-        let (node, name) = (name.clone(), name.to_string());
-        match (cause, leader) {
-            (LagCause::LeaderUnreachable, Some(leader)) => {
-                Lag { port: port_of(leader), node, cause, since, from_node: name, to_node: other_end }
-            }
-            (LagCause::NoLeader | LagCause::LeaderUnreachable | LagCause::Behind, _) => {
-                Lag { port: port_of(&node), node, cause, since, from_node: other_end, to_node: name }
-            }
-        }
-    }
-
-    /// The time that the clocks of more than half of the voters have reached, so that no single clock can move it.
-    /// None: too few clocks are known.
-    pub(crate) fn majority_wall_ms(&self) -> Option<u64> {
-        // Nodes send their time only after all members can read it.
-        if self.state.feature_level < SECTIONS_LEVEL || planted(Planted::OneClockCounts) {
-            return Some(self.wall_ms);
-        }
-        let clocks = self.wall_clocks();
-        reached_by_majority(self.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
-    }
-
-    /// What the clock of each node shows now, including this node.
-    fn wall_clocks(&self) -> BTreeMap<&NodeId, u64> {
-        let elapsed_ms = self.now.saturating_sub(self.log_progress.read_at).as_millis() as u64;
-        let peers = self.log_progress.snapshot.peers.iter();
-        let peer_clocks =
-            peers.filter_map(|(name, peer)| Some((name, peer.progress?.wall_ms.saturating_add(elapsed_ms))));
-        peer_clocks.chain([(&self.config.node, self.wall_ms)]).collect()
-    }
-
-    /// Messages about clocks that are far from the others, and by how much.
-    pub fn clocks_off(&self) -> Vec<String> {
-        let offset_of =
-            |clock_ms: u64| i64::try_from(i128::from(clock_ms) - i128::from(self.wall_ms)).unwrap_or(i64::MAX);
-        let offsets: BTreeMap<&NodeId, i64> =
-            self.wall_clocks().into_iter().map(|(name, clock_ms)| (name, offset_of(clock_ms))).collect();
-        let mut sorted: Vec<i64> = offsets.values().copied().collect();
-        sorted.sort_unstable();
-        let median = sorted[(sorted.len() - 1) / 2];
-        let is_skewed = |offset_ms: i64| u128::from(offset_ms.abs_diff(median)) > MAX_CLOCK_SKEW.as_millis();
-        let skewed: Vec<(&NodeId, i64)> = offsets
-            .iter()
-            .filter(|(_, offset_ms)| is_skewed(**offset_ms))
-            .map(|(name, offset_ms)| (*name, offset_ms - median))
-            .collect();
-        if let ([(_, skew_ms)], 2) = (skewed.as_slice(), offsets.len()) {
-            let node_names: Vec<&str> = offsets.keys().map(|name| name.as_str()).collect();
-            return vec![format!(
-                "the clocks of {} are {} apart; {TIMEDATECTL_HINT}",
-                node_names.join(" and "),
-                format_rough_duration(skew_ms.unsigned_abs())
-            )];
-        }
-        let describe_skew = |(name, skew_ms): (&NodeId, i64)| {
-            let direction = if skew_ms < 0 { "behind" } else { "ahead of" };
-            format!(
-                "the clock of {name} is {} {direction} those of the others; {TIMEDATECTL_HINT}",
-                format_rough_duration(skew_ms.unsigned_abs())
-            )
-        };
-        skewed.into_iter().map(describe_skew).collect()
+    fn hears_a_leading_peer(&self, cx: &Context) -> bool {
+        let mut peers = self.snapshot.peers.iter();
+        peers
+            .any(|(name, peer)| peer.progress.is_some_and(|progress| progress.leads) && self.is_heard_or_self(cx, name))
     }
 }
 
-const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
+/// Whether more than half of the voters have echoed this heartbeat number. This node counts as one of them.
+fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
+    let mut echo_count = 0;
+    for voter in &cx.leadership.voters {
+        let node = cx.state.nodes.get(voter);
+        if voter == cx.node() || node.is_some_and(|node| cx.contacts.has_echoed(voter, &node.incarnation.boot, seq)) {
+            echo_count += 1;
+        }
+    }
+    cx.is_majority(echo_count)
+}
+
+/// The highest value that more than half of the voters have reached, from one value per voter. None counts as the
+/// lowest value.
+fn reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
+    let mut values: Vec<Option<u64>> = values.collect();
+    values.sort_unstable_by(|a, b| b.cmp(a));
+    values.get(values.len() / 2).copied().flatten()
+}
+
+fn port_of(cx: &Context, node: &NodeId) -> u16 {
+    cx.state.admitted.get(node).map_or(0, |admitted| admitted.port)
+}
+
+fn saturating_ms(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
 
 /// A time in its largest useful unit.
 fn format_rough_duration(ms: u64) -> String {

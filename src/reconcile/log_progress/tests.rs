@@ -1,7 +1,8 @@
 //! Three real nodes hear each other and share one real state. What happens if the log does not reach all of them?
 
+use super::clocks::TIMEDATECTL_HINT;
 use super::*;
-use crate::{ContactSnapshot, PeerContact, ProposalId, ReconcilerConfig};
+use crate::{ContactSnapshot, Effect, Event, Node, PeerContact, ProposalId, ReconcilerConfig};
 use hafen_model::{Incarnation, LogIndex};
 use hafen_state::port::{Applied, Leadership};
 use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, JoinInfo, Membership, State};
@@ -318,7 +319,8 @@ fn a_jump_of_the_own_clock_moves_no_reading_of_the_others() {
     let (now, wall) = (cluster.now(), cluster.wall_ms(0));
     for jumped in [wall + DAY_MS as u64, wall - DAY_MS as u64] {
         _ = cluster.nodes[0].step_all(now, jumped, Vec::new());
-        assert_eq!(cluster.nodes[0].majority_wall_ms(), Some(wall));
+        let node = &cluster.nodes[0];
+        assert_eq!(node.log_progress().majority_wall_ms(node.context()), Some(wall));
     }
 }
 

@@ -1,256 +1,251 @@
 //! What the end of an operation means: a command for the log, a further operation, or nothing.
 
-use super::exec_retries::ExecRetryDecision;
-use super::{ClaimOp, OpStage};
-use crate::node::ProposalTag;
-use crate::{Node, OpId};
+use super::monitors::reading_matches_claim;
+use super::{ClaimOp, ClaimOps, OpStage, release_command};
+use crate::OpId;
+use crate::agent_call::{AgentCall, last_line};
+use crate::context::Context;
+use crate::file_sets::FileSetScheduler;
+use crate::output::Output;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, AgentOutcome, ExecStatus, OperationSettings};
-use hafen_state::{Claim, ClaimKey, Command, NoticeAnswer, OpReport, Phase};
+use hafen_model::{ActionKind, AgentOutcome, ExecStatus};
+use hafen_state::{Claim, ClaimKey, Command, FailureKind, NoticeAnswer, OpReport, Phase, SECTIONS_LEVEL};
 
-/// The last line of an agent's output is cut to this many characters in the log.
-const MAX_OUTPUT_CHARS: usize = 200;
+/// The end of an operation that another part of the node must handle.
+pub(crate) enum FollowUp {
+    /// A probe of a claim that a failure blocks has ended.
+    BlockedClaimProbed {
+        key: ClaimKey,
+        outcome: AgentOutcome,
+    },
+    UncommittedStop(UncommittedOp),
+    UncommittedStart(UncommittedOp),
+}
+
+/// A start or a stop without a commit that has ended.
+pub(crate) struct UncommittedOp {
+    pub key: ClaimKey,
+    pub claim: Claim,
+    /// A stop has succeeded only if a probe has seen the instance stopped.
+    pub succeeded: bool,
+}
 
 /// An operation that has ended, and the claim that it ran under.
-struct FinishedOp {
+struct FinishedOp<'a> {
     key: ClaimKey,
     op: ClaimOp,
-    claim: Claim,
+    claim: &'a Claim,
     outcome: AgentOutcome,
 }
 
-impl FinishedOp {
-    /// Whether this is the end of the probe after a stop.
-    fn is_stop_verification(&self) -> bool {
-        matches!(self.op.stage, OpStage::VerifyingStop(_))
-    }
-}
-
-impl Node {
-    pub(crate) fn on_op_finished(&mut self, id: OpId, outcome: AgentOutcome) {
-        let Some(finished) = self.take_finished_op(id, outcome) else { return };
-        if let Some(command) = self.handle_finished_op(&finished) {
-            self.ops.queue_report(finished.key, finished.op, command);
-        }
-    }
-
-    /// Removes the operation from the running ones. None: this node no longer has the claim, so the end means nothing.
-    fn take_finished_op(&mut self, id: OpId, mut outcome: AgentOutcome) -> Option<FinishedOp> {
-        let has_id = |op: &ClaimOp| matches!(op.stage, OpStage::Running(op) | OpStage::VerifyingStop(op) if op == id);
-        let key = self.ops.running.iter().find(|(_, op)| has_id(op)).map(|(key, _)| key.clone())?;
-        let op = self.ops.running.remove(&key)?;
-        if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
-            outcome.status = ExecStatus::Exited(if matches!(op.stage, OpStage::VerifyingStop(_)) { 7 } else { 0 });
-        }
-        let claim = self.own_claim(&key).filter(|claim| claim.epoch == op.epoch).cloned()?;
-        Some(FinishedOp { key, op, claim, outcome })
-    }
-
-    /// The command that tells the log about an end. None: there is nothing to tell, or another operation has begun.
-    fn handle_finished_op(&mut self, finished: &FinishedOp) -> Option<Command> {
-        let FinishedOp { key, op, claim, outcome } = finished;
-        if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunFails) {
-            if self.on_exec_failed(key, claim, (op.kind, op.timeout), outcome) == ExecRetryDecision::Retry {
-                if op.kind == ActionKind::Monitor {
-                    self.postpone_monitor(key);
-                    // The primary may well go on taking writes.
-                    return self.is_awaited_monitor(key, op.began_index).then(|| self.report_command(finished));
-                }
-                return None;
-            }
-            if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
-                return Some(self.advance_command(key.clone(), op.epoch, Phase::Stopping));
-            }
-        } else {
+impl ClaimOps {
+    /// Handles the result of an agent that ran under a claim.
+    pub fn on_op_finished(
+        &mut self,
+        cx: &Context,
+        file_sets: &FileSetScheduler,
+        id: OpId,
+        outcome: AgentOutcome,
+        out: &mut Output,
+    ) -> Option<FollowUp> {
+        let finished = self.take_finished_op(cx, id, outcome)?;
+        let FinishedOp { key, op, claim, outcome } = &finished;
+        if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunFails) {
             self.exec_retries.record_executed(key, op.kind, op.epoch);
+        } else if self.retry_later(cx, file_sets, &finished, out) {
+            return None;
+        } else if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
+            // An earlier start under this claim did run, so the instance must be stopped.
+            self.queue_report(&finished, cx.advance_command(key, op.epoch, Phase::Stopping));
+            return None;
         }
         match op.kind {
-            ActionKind::Stop => self.finish_stop(finished),
-            ActionKind::Probe => self.finish_probe(finished),
-            ActionKind::Monitor => {
-                let is_expected = self.finish_monitor(key, claim, outcome.monitor_result());
-                (!is_expected || self.is_awaited_monitor(key, op.began_index)).then(|| self.report_command(finished))
-            }
-            ActionKind::Notify => self.notified_command(finished),
+            ActionKind::Stop => return self.finish_stop(cx, &finished, out),
+            ActionKind::Probe => return self.finish_probe(cx, &finished, out),
             ActionKind::Start if claim.phase == Phase::Running => {
-                self.on_isolated_start_finished(key.clone(), claim, outcome.succeeded(ActionKind::Start));
-                None
+                return Some(FollowUp::UncommittedStart(finished.as_uncommitted(outcome.succeeded(ActionKind::Start))));
             }
+            ActionKind::Monitor => {
+                self.monitors.on_finished(cx, key, claim);
+                if !reading_matches_claim(claim, outcome.monitor_result()) || finished.is_awaited_monitor(cx) {
+                    self.queue_report(&finished, finished.report_command(cx));
+                }
+            }
+            ActionKind::Notify => self.queue_report(&finished, finished.notified_command(cx)?),
             ActionKind::Start
             | ActionKind::Promote
             | ActionKind::Demote
             | ActionKind::MigrateTo
             | ActionKind::MigrateFrom
-            | ActionKind::Reload => Some(self.report_command(finished)),
+            | ActionKind::Reload => self.queue_report(&finished, finished.report_command(cx)),
         }
+        None
     }
 
-    /// A claim is released only after a probe has seen the instance stopped.
-    fn finish_stop(&mut self, finished: &FinishedOp) -> Option<Command> {
+    /// Removes the operation from the running ones. None: this node no longer has the claim, so the end means nothing.
+    fn take_finished_op<'a>(&mut self, cx: &'a Context, id: OpId, mut outcome: AgentOutcome) -> Option<FinishedOp<'a>> {
+        let (key, _) = self.running.iter().find(|(_, op)| op.agent_op() == Some(id))?;
+        let key = key.clone();
+        let op = self.running.remove(&key)?;
+        if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
+            outcome.status = ExecStatus::Exited(if op.is_verifying_stop() { 7 } else { 0 });
+        }
+        let claim = cx.own_claim_with_epoch(&key, op.epoch)?;
+        Some(FinishedOp { key, op, claim, outcome })
+    }
+
+    /// Records that an agent could not be run. Returns whether it is tried again. If not, the failure must be reported.
+    fn retry_later(
+        &mut self,
+        cx: &Context,
+        file_sets: &FileSetScheduler,
+        finished: &FinishedOp<'_>,
+        out: &mut Output,
+    ) -> bool {
         let FinishedOp { key, op, claim, outcome } = finished;
-        let stop_succeeded = !finished.is_stop_verification() && outcome.succeeded(ActionKind::Stop);
-        let is_proven_stopped = finished.is_stop_verification() && outcome.monitor_result().proves_stopped();
-        // A stop that began without a commit also ends without one, even if the quorum came back in the meantime.
-        let is_uncommitted =
-            op.began_isolated || self.isolation.isolated_since.is_some() || claim.phase != Phase::Stopping;
-        if is_uncommitted && !stop_succeeded {
-            self.finish_isolated_stop(finished, is_proven_stopped);
-            None
-        } else if is_proven_stopped || stop_succeeded && planted(Planted::ReleasedUnseen) {
-            Some(self.release_command(key, claim))
-        } else if stop_succeeded {
-            let definition = self.state.definitions.get(&claim.definition).cloned()?;
-            let probe = self.run_agent(key, Some(claim.epoch), ActionKind::Probe, &definition, claim.role);
-            self.ops.running.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
-            None
-        } else {
-            Some(self.report_command(finished))
+        let error = outcome.output.lines().last().unwrap_or_default();
+        let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, error, cx.now);
+        if failing_since == cx.now {
+            out.log_instance(key, format!("{} could not be run, and is tried again: {error}", op.kind));
         }
-    }
-
-    fn finish_isolated_stop(&mut self, finished: &FinishedOp, is_proven_stopped: bool) {
-        let FinishedOp { key, op, claim, .. } = finished;
-        let should_restart = self.continue_isolated_restart(key, claim);
-        match self.state.definitions.get(&claim.definition).cloned() {
-            Some(definition) if is_proven_stopped && should_restart => {
-                self.begin_op(key.clone(), claim, ActionKind::Start, &definition)
+        if op.kind == ActionKind::Monitor {
+            self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
+            // The log must not wait for this monitor, because the primary may still be taking writes.
+            if finished.is_awaited_monitor(cx) {
+                self.queue_report(finished, finished.report_command(cx));
             }
-            Some(_) | None => self.isolation.stopped(key, op.epoch, is_proven_stopped),
+            return true;
         }
+        // If the log already has this failure, each further report would only cost an entry.
+        if claim
+            .failure
+            .as_ref()
+            .is_some_and(|failure| failure.action == op.kind && failure.kind == FailureKind::NotRun)
+        {
+            return true;
+        }
+        // Further tries would not change the files, and another node may be able to start the service.
+        if op.kind == ActionKind::Start && file_sets.has_unusable_files(&key.instance.resource) {
+            return false;
+        }
+        cx.elapsed(failing_since) < op.timeout
     }
 
-    fn finish_probe(&mut self, finished: &FinishedOp) -> Option<Command> {
+    /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the instance
+    /// stopped.
+    fn finish_stop(&mut self, cx: &Context, finished: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
+        let FinishedOp { key, op, claim, outcome } = finished;
+        let stop_succeeded = !op.is_verifying_stop() && outcome.succeeded(ActionKind::Stop);
+        let is_proven_stopped = op.is_verifying_stop() && outcome.monitor_result().proves_stopped();
+        // A stop that began without a commit also ends without one, even if the quorum came back in the meantime.
+        let is_uncommitted = op.began_isolated || cx.is_isolated() || claim.phase != Phase::Stopping;
+        if is_uncommitted && !stop_succeeded {
+            return Some(FollowUp::UncommittedStop(finished.as_uncommitted(is_proven_stopped)));
+        }
+        if is_proven_stopped || (stop_succeeded && planted(Planted::ReleasedUnseen)) {
+            self.queue_report(finished, release_command(cx, key, claim));
+        } else if stop_succeeded {
+            let definition = cx.state.definitions.get(&claim.definition)?;
+            let probe = AgentCall::under_claim(key, claim, ActionKind::Probe, definition).run(cx, out);
+            self.running.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
+        } else {
+            self.queue_report(finished, finished.report_command(cx));
+        }
+        None
+    }
+
+    fn finish_probe(&mut self, cx: &Context, finished: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
         let FinishedOp { key, claim, outcome, .. } = finished;
         if claim.failure.as_ref().is_some_and(|failure| failure.blocked) {
-            self.reprobes.on_claimed_probe_finished(key, outcome, self.now);
-            return None;
+            return Some(FollowUp::BlockedClaimProbed { key: key.clone(), outcome: outcome.clone() });
         }
-        // The probe before a stop (`probe_before_stop`).
-        if claim.phase == Phase::Stopping {
-            if !outcome.monitor_result().proves_stopped() {
-                self.stop_without_commit(key.clone(), claim);
-                return None;
-            }
-            if claim.never_arrived() {
-                return Some(self.release_command(key, claim));
-            }
+        let precedes_stop = claim.phase == Phase::Stopping;
+        if precedes_stop && !outcome.monitor_result().proves_stopped() {
+            self.start_without_commit(cx, key, claim, ActionKind::Stop, out);
+        } else if precedes_stop && claim.never_arrived() {
+            self.queue_report(finished, release_command(cx, key, claim));
+        } else {
+            self.queue_report(finished, finished.report_command(cx));
         }
-        Some(self.report_command(finished))
+        None
     }
 
-    /// Releases a blocked claim whose instance a probe has seen stopped. The release is proposed until the log answers,
-    /// and nothing else runs under the claim meanwhile, even if a commit unblocks it.
-    pub(crate) fn begin_release(&mut self, key: &ClaimKey, claim: &Claim) {
-        self.report_without_agent(key.clone(), claim, ActionKind::Stop, self.release_command(key, claim));
-        self.propose_op_reports();
-    }
-
-    fn release_command(&self, key: &ClaimKey, claim: &Claim) -> Command {
-        Command::Release { key: key.clone(), epoch: claim.epoch, incarnation: self.config.incarnation.clone() }
-    }
-
-    fn notified_command(&self, finished: &FinishedOp) -> Option<Command> {
-        let (notice, stage) = finished.op.notice_round?;
-        Some(Command::Notified(NoticeAnswer {
-            notice,
-            stage,
-            key: finished.key.clone(),
-            epoch: finished.op.epoch,
-            incarnation: self.config.incarnation.clone(),
-            status: self.compatible_status(finished.outcome.status),
-            text: last_line(&finished.outcome.output),
-        }))
-    }
-
-    fn report_command(&self, finished: &FinishedOp) -> Command {
-        let FinishedOp { key, op, outcome, .. } = finished;
-        let text = match finished.is_stop_verification() {
-            true => format!("the stop ended, but a probe still says {:?}", outcome.monitor_result()),
-            false => last_line(&outcome.output),
-        };
-        let status = match (finished.is_stop_verification(), outcome.status) {
-            // The stop returned 0, but the probe says that the instance did not stop. Report that as a failure.
-            (true, ExecStatus::Exited(0)) => ExecStatus::Exited(1),
-            (_, status) => self.compatible_status(status),
-        };
-        Command::Report(OpReport {
-            key: key.clone(),
-            epoch: op.epoch,
-            incarnation: self.config.incarnation.clone(),
-            action: op.kind,
-            status,
-            reading: matches!(op.kind, ActionKind::Monitor | ActionKind::Probe).then(|| outcome.monitor_result()),
-            began: op.began_index,
-            duration_ms: outcome.duration.as_millis() as u64,
-            text,
-        })
-    }
-
-    /// Reports an operation as failed that never began.
-    pub(crate) fn report_failed_without_running(
-        &mut self,
-        key: ClaimKey,
-        claim: &Claim,
-        kind: ActionKind,
-        text: String,
-    ) {
-        if self.is_proposed(&ProposalTag::Op(key.clone())) {
-            return;
-        }
-        let report = OpReport {
-            key: key.clone(),
-            epoch: claim.epoch,
-            incarnation: self.config.incarnation.clone(),
-            action: kind,
-            status: ExecStatus::Failed,
-            reading: None,
-            began: self.state.index,
-            duration_ms: 0,
-            text,
-        };
-        self.report_without_agent(key, claim, kind, Command::Report(report));
-    }
-
-    /// Treats a command as the report of an operation, although no agent ran.
-    fn report_without_agent(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, command: Command) {
-        let stage = OpStage::Reporting { command: Box::new(command), is_proposed: false };
-        let (began_index, timeout) = (self.state.index, OperationSettings::DEFAULT_TIMEOUT);
-        let op = ClaimOp {
-            epoch: claim.epoch,
-            kind,
-            began_index,
-            notice_round: None,
-            began_isolated: false,
-            timeout,
-            stage,
-        };
-        self.ops.running.insert(key, op);
-    }
-
-    pub(crate) fn propose_op_reports(&mut self) {
-        let unproposed: Vec<_> = self
-            .ops
-            .running
-            .iter_mut()
-            .filter_map(|(key, op)| match &mut op.stage {
-                OpStage::Reporting { command, is_proposed } if !*is_proposed => {
-                    Some((key.clone(), command.as_ref().clone()))
-                }
-                OpStage::Reporting { .. } | OpStage::Running(_) | OpStage::VerifyingStop(_) => None,
-            })
-            .collect();
-        for (key, command) in unproposed {
-            if self.propose_once(ProposalTag::Op(key.clone()), command)
-                && let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) =
-                    self.ops.running.get_mut(&key)
-            {
-                *is_proposed = true;
-            }
-        }
+    /// Keeps the instance busy until the log has answered this command.
+    fn queue_report(&mut self, finished: &FinishedOp<'_>, command: Command) {
+        self.running
+            .insert(finished.key.clone(), ClaimOp { stage: OpStage::reporting(command), ..finished.op.clone() });
     }
 }
 
-pub(crate) fn last_line(output: &str) -> String {
-    let line = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    line.trim().chars().take(MAX_OUTPUT_CHARS).collect()
+impl ClaimOp {
+    /// The run of an agent that this operation waits for.
+    fn agent_op(&self) -> Option<OpId> {
+        match self.stage {
+            OpStage::Running(id) | OpStage::VerifyingStop(id) => Some(id),
+            OpStage::Reporting { .. } => None,
+        }
+    }
+
+    fn is_verifying_stop(&self) -> bool {
+        matches!(self.stage, OpStage::VerifyingStop(_))
+    }
+}
+
+impl FinishedOp<'_> {
+    fn as_uncommitted(&self, succeeded: bool) -> UncommittedOp {
+        UncommittedOp { key: self.key.clone(), claim: self.claim.clone(), succeeded }
+    }
+
+    /// Whether the log waits for the result of this monitor, whatever that result is.
+    fn is_awaited_monitor(&self, cx: &Context) -> bool {
+        let awaited_since = [cx.state.unsettled_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
+        awaited_since.into_iter().flatten().any(|since| since <= self.op.began_index)
+    }
+
+    fn notified_command(&self, cx: &Context) -> Option<Command> {
+        let round = self.op.notice_round?;
+        Some(Command::Notified(NoticeAnswer {
+            notice: round.notice,
+            stage: round.stage,
+            key: self.key.clone(),
+            epoch: self.op.epoch,
+            incarnation: cx.incarnation().clone(),
+            status: compatible_status(cx, self.outcome.status),
+            text: last_line(&self.outcome.output),
+        }))
+    }
+
+    fn report_command(&self, cx: &Context) -> Command {
+        let Self { key, op, outcome, .. } = self;
+        let mut report = OpReport {
+            key: key.clone(),
+            epoch: op.epoch,
+            incarnation: cx.incarnation().clone(),
+            action: op.kind,
+            status: compatible_status(cx, outcome.status),
+            reading: None,
+            began: op.began_index,
+            duration_ms: outcome.duration.as_millis() as u64,
+            text: last_line(&outcome.output),
+        };
+        if matches!(op.kind, ActionKind::Monitor | ActionKind::Probe) {
+            report.reading = Some(outcome.monitor_result());
+        }
+        if op.is_verifying_stop() {
+            report.text = format!("the stop ended, but a probe still says {:?}", outcome.monitor_result());
+            // For a probe, 0 means that the instance runs. In the report of a stop it would mean success.
+            if outcome.status == ExecStatus::Exited(0) {
+                report.status = ExecStatus::Exited(1);
+            }
+        }
+        Command::Report(report)
+    }
+}
+
+/// The status for a report. Nodes with older versions do not know the newer statuses.
+fn compatible_status(cx: &Context, status: ExecStatus) -> ExecStatus {
+    if status.min_storage_format() > 2 && cx.state.feature_level < SECTIONS_LEVEL {
+        return ExecStatus::Failed;
+    }
+    status
 }

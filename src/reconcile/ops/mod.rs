@@ -3,55 +3,51 @@
 //!
 //! An instance has only one operation at a time. After an operation has ended, it is reported until the log has
 //! answered. Until then nothing else is done to that instance.
-//!
-//! `ends`: what the end of an operation means. `monitors`: the recurring monitors.
 
 mod completion;
-pub(crate) mod exec_retries;
-pub(crate) mod migrations;
+mod exec_retries;
+mod migrations;
 mod monitors;
-pub(crate) mod notices;
+mod notices;
+mod steps;
 
-pub(super) use completion::last_line;
+pub(crate) use completion::{FollowUp, UncommittedOp};
+pub(crate) use steps::StepConditions;
 
-use super::node::ProposalTag;
-use super::{Effect, Node, OpId, ReconcilerConfig};
+use crate::OpId;
+use crate::agent_call::{AgentCall, NoticeRound};
+use crate::context::Context;
+use crate::isolation::Isolation;
+use crate::output::Output;
+use crate::problems::Problem;
+use crate::proposals::Proposals;
+use exec_retries::ExecRetries;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{
-    ActionKind, AgentRequest, Epoch, InstanceDefinition, InstanceId, LogIndex, MonitorResult, OpName,
-    OperationSettings, Role,
-};
-use hafen_plan::StepKind;
-use hafen_state::{Claim, ClaimKey, Command, Phase, SEEN_INDEX_LEVEL, State};
-use monitors::{ActionSettings, MonitorSchedule, PAUSED, monitor_for_role};
-use notices::NoticeRound;
+use hafen_model::{ActionKind, Epoch, InstanceId, LogIndex, MonitorResult, OperationSettings};
+use hafen_state::{Claim, ClaimKey, Command, Phase};
+use migrations::Migrations;
+use monitors::Monitors;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
-
-/// When a process of an instance ends, its monitor runs at once, but not sooner than this after the last monitor.
-const MIN_MONITOR_GAP: Duration = Duration::from_millis(100);
 
 /// The operations of this node on the instances that it has claimed.
 #[derive(Debug, Clone, Default)]
-pub(super) struct ClaimOps {
+pub(crate) struct ClaimOps {
     running: BTreeMap<ClaimKey, ClaimOp>,
-    monitors: BTreeMap<ClaimKey, MonitorSchedule>,
-    /// Instances whose processes are being watched.
-    watched: BTreeMap<ClaimKey, Epoch>,
-    /// For each instance that must migrate: since when its target is not heard. After a failed migration: when the
-    /// source was last probed.
-    pub(super) migration_timers: BTreeMap<ClaimKey, Duration>,
+    monitors: Monitors,
+    exec_retries: ExecRetries,
+    migrations: Migrations,
 }
 
 #[derive(Debug, Clone)]
 struct ClaimOp {
     epoch: Epoch,
     kind: ActionKind,
+    /// The last entry that this node had applied when the operation began.
     began_index: LogIndex,
     /// For a `notify`: the notice and its stage.
     notice_round: Option<NoticeRound>,
-    /// Begun without a quorum, so no commit asked for it.
+    /// The operation began without a quorum, so no commit asked for it.
     began_isolated: bool,
     /// The operation's time-out. If the operation cannot be run, it is also tried again for this long.
     timeout: Duration,
@@ -70,353 +66,248 @@ enum OpStage {
     },
 }
 
+impl OpStage {
+    fn reporting(command: Command) -> Self {
+        Self::Reporting { command: Box::new(command), is_proposed: false }
+    }
+}
+
+impl ClaimOp {
+    /// The report of an operation that has ended.
+    fn report(&self) -> Option<&Command> {
+        match &self.stage {
+            OpStage::Reporting { command, .. } => Some(command),
+            OpStage::Running(_) | OpStage::VerifyingStop(_) => None,
+        }
+    }
+
+    fn is_report_proposed(&self) -> bool {
+        matches!(self.stage, OpStage::Reporting { is_proposed: true, .. })
+    }
+}
+
 impl ClaimOps {
     pub fn is_idle(&self) -> bool {
         self.running.is_empty()
-    }
-
-    /// When the next monitor is due that can run now.
-    pub fn next_due(&self, is_blocked: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
-        let runnable = self.monitors.iter().filter(|(key, _)| !self.running.contains_key(key) && !is_blocked(key));
-        runnable.map(|(_, monitor)| monitor.next_due()).filter(|due| *due != PAUSED).min()
-    }
-
-    /// A process of this instance has ended, so its monitor is due now.
-    pub fn monitor_now(&mut self, instance: &InstanceId, now: Duration) {
-        for (key, monitor) in &mut self.monitors {
-            if &key.instance == instance {
-                monitor.due_at = monitor.due_at.min(now.max(monitor.last_finished_at + MIN_MONITOR_GAP));
-            }
-        }
-    }
-
-    /// The log has answered a report, so the operation is over. If the report was refused, the state has changed in the
-    /// meantime.
-    pub fn on_report_answered(&mut self, key: &ClaimKey) {
-        if matches!(self.running.get(key), Some(ClaimOp { stage: OpStage::Reporting { is_proposed: true, .. }, .. })) {
-            self.running.remove(key);
-        }
-    }
-
-    pub fn on_report_failed(&mut self, key: &ClaimKey) {
-        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.running.get_mut(key) {
-            *is_proposed = false;
-        }
-    }
-
-    /// Drops the reports and monitors of claims that this node no longer has. Operations that still run are kept until
-    /// they end.
-    pub fn forget_lost_claims(&mut self, state: &State, config: &ReconcilerConfig, effects: &mut Vec<Effect>) {
-        let is_held = |key: &ClaimKey, epoch: Epoch| {
-            state.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.incarnation == config.incarnation)
-        };
-        self.running.retain(|key, op| is_held(key, op.epoch) || !matches!(op.stage, OpStage::Reporting { .. }));
-        self.monitors.retain(|key, monitor| is_held(key, monitor.epoch));
-        self.watched.retain(|key, epoch| {
-            let keep = is_held(key, *epoch);
-            if !keep {
-                effects.push(Effect::UnwatchProcesses { instance: key.instance.clone() });
-            }
-            keep
-        });
-    }
-
-    fn queue_report(&mut self, key: ClaimKey, op: ClaimOp, command: Command) {
-        let stage = OpStage::Reporting { command: Box::new(command), is_proposed: false };
-        self.running.insert(key, ClaimOp { stage, ..op });
-    }
-
-    /// Whether a stop without a commit may begin: no agent works on this instance, and no release is under way.
-    pub fn may_stop_in_isolation(&self, key: &ClaimKey) -> bool {
-        match self.running.get(key).map(|op| &op.stage) {
-            None => true,
-            Some(OpStage::Running(_) | OpStage::VerifyingStop(_)) => false,
-            Some(OpStage::Reporting { command, .. }) => !matches!(**command, Command::Release { .. }),
-        }
-    }
-
-    /// Whether a probe has seen this instance stopped, and only the commit of its release is missing.
-    pub fn is_releasing(&self, key: &ClaimKey) -> bool {
-        matches!(self.running.get(key), Some(ClaimOp { stage: OpStage::Reporting { command, .. }, .. })
-            if matches!(**command, Command::Release { .. }))
-    }
-
-    /// Whether a monitor has found a failure of this instance that could not be reported yet.
-    pub fn has_unreported_failure(&self, key: &ClaimKey) -> bool {
-        let Some(ClaimOp { kind: ActionKind::Monitor, stage: OpStage::Reporting { command, .. }, .. }) =
-            self.running.get(key)
-        else {
-            return false;
-        };
-        // A primary also reports that it is well, if a replica is in doubt.
-        !matches!(&**command, Command::Report(report) if report.reading == Some(MonitorResult::RunningPromoted))
-    }
-
-    /// Whether the monitor that runs or begins now is the deep one.
-    fn is_deep_monitor(&self, key: &ClaimKey) -> bool {
-        self.monitors.get(key).is_some_and(|monitor| monitor.is_deep)
     }
 
     /// Whether no operation on this instance is under way.
     pub fn is_free(&self, key: &ClaimKey) -> bool {
         !self.running.contains_key(key)
     }
-}
 
-impl Node {
-    /// Continues every step of the graph that this node must do and that does not wait for another step.
-    pub(super) fn run_ready_steps(&mut self) {
-        let ready: Vec<_> =
-            self.graph.ready(&self.config.node).map(|step| (step.kind.clone(), step.key.clone())).collect();
-        let mut ready = ready;
-        let ignores_order = planted(Planted::OrderIgnored) || planted(Planted::StartsUntold);
-        if ignores_order {
-            let all_starts =
-                self.graph.steps().filter(|step| step.key.node == self.config.node && step.kind == StepKind::Start);
-            ready.extend(all_starts.map(|step| (step.kind.clone(), step.key.clone())));
+    /// Whether a stop without a commit may begin: no agent works on this instance or waits for its next try, and no
+    /// release is under way.
+    pub fn may_stop_in_isolation(&self, key: &ClaimKey) -> bool {
+        let is_agent_running = self.running.get(key).is_some_and(|op| op.report().is_none());
+        !is_agent_running && !self.is_releasing(key) && !self.exec_retries.is_waiting(key)
+    }
+
+    /// Whether a probe has seen this instance stopped, and only the commit of its release is missing.
+    pub fn is_releasing(&self, key: &ClaimKey) -> bool {
+        matches!(self.running.get(key).and_then(ClaimOp::report), Some(Command::Release { .. }))
+    }
+
+    /// Whether a monitor has found a failure of this instance that could not be reported yet.
+    pub fn has_unreported_failure(&self, key: &ClaimKey) -> bool {
+        let Some(op) = self.running.get(key) else { return false };
+        if op.kind != ActionKind::Monitor {
+            return false;
         }
-        let is_migrating_out =
-            |key: &ClaimKey| ready.iter().any(|(kind, other)| *kind == StepKind::MigrateTo && other == key);
-        self.ops.migration_timers.retain(|key, _| is_migrating_out(key));
-        let has_uncommitted_stops = self.isolation.has_uncommitted_stops() || self.is_isolated_stop_running();
-        for (kind, key) in ready {
-            let running_op = self.ops.running.get(&key);
-            let is_finished = |op: &ClaimOp| {
-                planted(Planted::ActsAfterRelease)
-                    && op.kind == ActionKind::Stop
-                    && matches!(op.stage, OpStage::Reporting { is_proposed: true, .. })
-            };
-            if running_op.is_some_and(|op| !is_finished(op))
-                || self.isolation.isolated_since.is_some()
-                || self.exec_retries.is_waiting(&key)
+        match op.report() {
+            // A primary also reports that it is healthy, if a replica is in doubt.
+            Some(Command::Report(report)) => report.reading != Some(MonitorResult::RunningPromoted),
+            Some(_) => true,
+            None => false,
+        }
+    }
+
+    /// Whether no start was ever run for this claim, so that there is nothing to stop. False if an earlier daemon had
+    /// the claim, because it may have run a start.
+    pub fn was_never_started(&self, key: &ClaimKey, claim: &Claim) -> bool {
+        let is_fresh_claim = claim.phase == Phase::Starting && claim.granted_at == claim.changed_at;
+        is_fresh_claim
+            && self.exec_retries.is_retrying_start(key)
+            && !self.exec_retries.was_start_executed(key, claim.epoch)
+    }
+
+    /// When the next monitor that could run is due, or the next try of an operation.
+    pub fn next_due(&self, isolation: &Isolation, proposals: &Proposals) -> Option<Duration> {
+        let next_monitor = self
+            .monitors
+            .next_due(|key| self.is_free(key) && !isolation.has_stopped(key) && !proposals.is_claim_pending(key));
+        [next_monitor, self.exec_retries.next_due()].into_iter().flatten().min()
+    }
+
+    pub fn problems(&self, cx: &Context) -> Vec<Problem> {
+        self.exec_retries.problems(cx)
+    }
+
+    /// Ends the pauses between tries that are over.
+    pub fn expire_delays(&mut self, now: Duration) {
+        self.exec_retries.expire_delays(now);
+    }
+
+    /// Makes the monitor of this instance due now.
+    pub fn monitor_now(&mut self, instance: &InstanceId, now: Duration) {
+        self.monitors.make_due(instance, now);
+    }
+
+    /// The log has answered a report, so the operation is over. If the report was refused, the state has changed in the
+    /// meantime.
+    pub fn on_report_answered(&mut self, key: &ClaimKey) {
+        if self.running.get(key).is_some_and(ClaimOp::is_report_proposed) {
+            self.running.remove(key);
+        }
+    }
+
+    /// The proposal of a report has failed, so it is proposed again.
+    pub fn on_report_failed(&mut self, key: &ClaimKey) {
+        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.running.get_mut(key) {
+            *is_proposed = false;
+        }
+    }
+
+    /// Forgets the claims that this node does not have in the newest state.
+    pub fn on_committed(&mut self, cx: &Context, out: &mut Output) {
+        self.retain_claims(|key, epoch| holds_claim(cx, key, epoch), out);
+        self.exec_retries.forget_ended_claims(&cx.state);
+    }
+
+    /// Drops all reports and monitors. Operations that still run are kept until they end.
+    pub fn forget_all_claims(&mut self, out: &mut Output) {
+        self.retain_claims(|_, _| false, out);
+    }
+
+    fn retain_claims(&mut self, is_held: impl Fn(&ClaimKey, Epoch) -> bool, out: &mut Output) {
+        self.running.retain(|key, op| is_held(key, op.epoch) || op.report().is_none());
+        self.monitors.retain_claims(is_held, out);
+    }
+
+    /// Proposes the reports of the operations that have ended.
+    pub fn propose_reports(&mut self, out: &mut Output) {
+        for (key, op) in &mut self.running {
+            if let OpStage::Reporting { command, is_proposed } = &mut op.stage
+                && !*is_proposed
             {
-                continue;
-            }
-            // A service that was stopped without a quorum still looks as if it ran. So start and promote nothing before
-            // the log knows about the stop, and do nothing else to that service. A node without a leader, or one that
-            // has just found a leader, does not know either what has ended elsewhere.
-            let is_start_or_promote = matches!(kind, StepKind::Start | StepKind::Promote);
-            if is_start_or_promote && (has_uncommitted_stops || !self.is_up_to_date())
-                || self.isolation.has_stopped(&key)
-            {
-                continue;
-            }
-            if kind != StepKind::Probe && self.waits_for_files(&kind, &key.instance.resource) {
-                continue;
-            }
-            let claim = self.own_claim(&key).cloned();
-            match (kind, claim) {
-                (StepKind::Start, None) => self.request_claim(key),
-                (StepKind::Start, Some(claim)) if claim.phase == Phase::Starting => {
-                    if self.are_prerequisites_running(&claim) {
-                        self.start_op(key, &claim, ActionKind::Start);
-                    }
-                }
-                (StepKind::Stop, Some(claim)) => self.advance_then_run(key, &claim, Phase::Stopping, ActionKind::Stop),
-                (StepKind::Promote, Some(claim)) => {
-                    self.advance_then_run(key, &claim, Phase::Promoting, ActionKind::Promote)
-                }
-                (StepKind::Demote, Some(claim)) => {
-                    self.advance_then_run(key, &claim, Phase::Demoting, ActionKind::Demote)
-                }
-                (StepKind::Reload, Some(claim)) => {
-                    self.advance_then_run(key, &claim, Phase::Reloading, ActionKind::Reload)
-                }
-                (StepKind::Notify { notice }, Some(_)) => self.notify(key, notice),
-                (StepKind::MigrateTo, Some(claim)) => self.migrate_out(key, &claim),
-                (StepKind::MigrateFrom, Some(claim)) if claim.phase == Phase::MigratingFrom => {
-                    if self.state.has_source_sent(&key.instance) {
-                        self.start_op(key, &claim, ActionKind::MigrateFrom);
-                    }
-                }
-                // The state has changed since the graph was made, or another function handles this step.
-                (
-                    StepKind::Start
-                    | StepKind::Stop
-                    | StepKind::Promote
-                    | StepKind::Demote
-                    | StepKind::Probe
-                    | StepKind::Fence { .. }
-                    | StepKind::Reload
-                    | StepKind::MigrateTo
-                    | StepKind::MigrateFrom
-                    | StepKind::Notify { .. },
-                    _,
-                ) => {}
+                *is_proposed = out.propose_for_claim(key, Command::clone(command));
             }
         }
-        if self.isolation.isolated_since.is_none() {
-            self.announce_operations();
-            self.propose_op_reports();
-        }
     }
 
-    /// Whether a stop is running here that the log does not know about. It began without a quorum, and it goes on when
-    /// the quorum is back.
-    fn is_isolated_stop_running(&self) -> bool {
-        self.ops.running.iter().any(|(key, op)| {
-            let claim = self.own_claim(key).filter(|claim| claim.epoch == op.epoch);
-            op.kind == ActionKind::Stop && claim.is_some_and(|claim| claim.phase != Phase::Stopping)
-        })
-    }
-
-    /// Whether the instances that this claim was granted after still run. A new daemon repeats a start that an earlier
-    /// one began. In the meantime another node may have stopped those instances without a quorum.
-    fn are_prerequisites_running(&self, claim: &Claim) -> bool {
-        let is_running = |prerequisite: &InstanceId| {
-            let mut claims =
-                self.state.claims_of(&prerequisite.resource).filter(|(key, _)| &key.instance == prerequisite);
-            claims.any(|(_, claim)| claim.is_running())
-        };
-        claim.after.iter().all(is_running) || planted(Planted::OrderIgnored)
-    }
-
-    /// The claim on this key, if this incarnation has it.
-    pub(super) fn own_claim(&self, key: &ClaimKey) -> Option<&Claim> {
-        let is_own = |claim: &&Claim| {
-            let is_same_boot =
-                claim.incarnation.boot == self.config.incarnation.boot && planted(Planted::ActsBeforeJoin);
-            claim.incarnation == self.config.incarnation || is_same_boot
-        };
-        self.state.claims.get(key).filter(is_own)
-    }
-
-    fn request_claim(&mut self, key: ClaimKey) {
-        let Some(assignment) = self.state.assignment.get(&key.instance) else { return };
-        if self.is_leaving() {
+    /// Runs the monitors that the log waits for, on replicas whose maintenance has just ended.
+    pub fn run_awaited_monitors(&mut self, cx: &Context, out: &mut Output) {
+        if cx.state.awaited_monitors.is_empty() || cx.is_isolated() {
             return;
         }
-        let command = Command::Claim {
-            key: key.clone(),
-            incarnation: self.config.incarnation.clone(),
-            assignment: assignment.index,
-        };
-        self.propose_once(ProposalTag::Op(key), command);
+        for (key, claim) in cx.local_claims() {
+            if cx.state.awaited_monitor(key).is_some() && cx.own_claim(key).is_some() {
+                self.start_extra_monitor(cx, key, claim, out);
+            }
+        }
     }
 
-    /// First commits the phase, then starts the operation.
-    fn advance_then_run(&mut self, key: ClaimKey, claim: &Claim, phase: Phase, kind: ActionKind) {
-        if claim.phase == phase
-            && claim.failure.as_ref().is_none_or(|failure| failure.action != kind || kind == ActionKind::Stop)
-        {
-            self.start_op(key, claim, kind);
+    /// Runs a monitor outside its schedule, if the instance is free and the result could be proposed.
+    pub fn start_extra_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
+        if self.is_free(key) && !out.proposals.is_claim_backing_off(key) {
+            self.start(cx, key, claim, ActionKind::Monitor, out);
+        }
+    }
+
+    /// Runs the recurring monitors of all running instances, and has their processes watched.
+    pub fn run_monitors(&mut self, cx: &Context, isolation: &Isolation, out: &mut Output) {
+        self.monitors.pause_or_drop_inactive(cx);
+        for (key, claim) in cx.local_claims() {
+            self.monitors.update_schedule(cx, key, claim, out);
+            if self.is_free(key) && !isolation.has_stopped(key) && self.monitors.select_due(cx, key, claim) {
+                self.start(cx, key, claim, ActionKind::Monitor, out);
+            }
+        }
+    }
+
+    /// Starts an operation that the committed phase of the claim allows.
+    pub fn start(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, mut kind: ActionKind, out: &mut Output) {
+        if kind == ActionKind::Stop && migrations::needs_probe_before_stop(cx, key, claim) {
+            kind = ActionKind::Probe;
+        }
+        let definition = if kind == ActionKind::Reload {
+            cx.state.reloading_definition(key)
+        } else if kind == ActionKind::Stop && planted(Planted::StopsWithNewParams) {
+            cx.state.current_definition(&key.instance.resource).map(|(_, definition)| definition)
         } else {
-            let command = self.advance_command(key.clone(), claim.epoch, phase);
-            self.propose_once(ProposalTag::Op(key), command);
-        }
-    }
-
-    /// The command that moves a claim of this node to another phase, decided from the newest state.
-    pub(super) fn advance_command(&self, key: ClaimKey, epoch: Epoch, to: Phase) -> Command {
-        let (incarnation, seen_index) = (self.config.incarnation.clone(), self.state.index);
-        match self.state.feature_level >= SEEN_INDEX_LEVEL {
-            true => Command::AdvanceSeen { key, epoch, incarnation, seen_index, to },
-            false => Command::Advance { key, epoch, incarnation, to },
-        }
-    }
-
-    pub(super) fn start_op(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind) {
-        let kind = self.probe_before_stop(&key, claim, kind);
-        let definition = match kind {
-            ActionKind::Reload => self.state.reloading_definition(&key),
-            ActionKind::Stop if planted(Planted::StopsWithNewParams) => {
-                self.state.current_definition(&key.instance.resource).map(|(_, definition)| definition)
-            }
-            _ => self.state.definitions.get(&claim.definition),
+            cx.state.definitions.get(&claim.definition)
         };
-        let Some(definition) = definition.cloned() else { return };
+        let Some(definition) = definition else { return };
         // A command that changes this claim is under way. Wait for its outcome.
-        if self.is_proposed(&ProposalTag::Op(key.clone())) && !planted(Planted::ActsAfterRelease) {
+        if out.proposals.is_claim_pending(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
-        self.begin_op(key, claim, kind, &definition);
+        let call =
+            AgentCall { is_deep: self.monitors.is_deep(key), ..AgentCall::under_claim(key, claim, kind, definition) };
+        self.run_agent(cx, claim, &call, out);
     }
 
-    /// Stops an instance without waiting for a commit, because there is no quorum. No release of this claim may be
-    /// under way.
-    pub(super) fn stop_without_commit(&mut self, key: ClaimKey, claim: &Claim) {
-        let Some(definition) = self.state.definitions.get(&claim.definition).cloned() else { return };
-        self.begin_op(key, claim, ActionKind::Stop, &definition);
+    /// Starts or stops an instance without waiting for a commit. No release of this claim may be under way.
+    pub fn start_without_commit(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        kind: ActionKind,
+        out: &mut Output,
+    ) {
+        if let Some(definition) = cx.state.definitions.get(&claim.definition) {
+            self.run_agent(cx, claim, &AgentCall::under_claim(key, claim, kind, definition), out);
+        }
     }
 
-    fn begin_op(&mut self, key: ClaimKey, claim: &Claim, kind: ActionKind, definition: &Arc<InstanceDefinition>) {
-        let op = self.run_agent(&key, Some(claim.epoch), kind, definition, claim.role);
-        let began_index = self.state.index;
-        let timeout = self.action_settings(&key, definition, kind, claim.role).timeout;
-        let began_isolated = self.isolation.isolated_since.is_some();
+    /// Releases a blocked claim whose instance a probe has seen stopped. The release is proposed until the log answers,
+    /// and nothing else runs under the claim meanwhile, even if a commit unblocks it.
+    pub fn release(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
+        self.report_without_agent(cx, key, claim, ActionKind::Stop, release_command(cx, key, claim));
+        self.propose_reports(out);
+    }
+
+    fn run_agent(&mut self, cx: &Context, claim: &Claim, call: &AgentCall<'_>, out: &mut Output) {
+        let op = ClaimOp {
+            epoch: claim.epoch,
+            kind: call.kind,
+            began_index: cx.state.index,
+            notice_round: call.notice_round,
+            began_isolated: cx.is_isolated(),
+            timeout: call.timeout(&cx.state),
+            stage: OpStage::Running(call.run(cx, out)),
+        };
+        self.running.insert(call.key.clone(), op);
+    }
+
+    /// Treats a command as the report of an operation, although no agent ran.
+    fn report_without_agent(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        kind: ActionKind,
+        command: Command,
+    ) {
         let op = ClaimOp {
             epoch: claim.epoch,
             kind,
-            began_index,
+            began_index: cx.state.index,
             notice_round: None,
-            began_isolated,
-            timeout,
-            stage: OpStage::Running(op),
+            began_isolated: false,
+            timeout: OperationSettings::DEFAULT_TIMEOUT,
+            stage: OpStage::reporting(command),
         };
-        self.ops.running.insert(key, op);
-    }
-
-    pub(super) fn begin_notify(&mut self, key: ClaimKey, claim: &Claim, notice_round: NoticeRound) {
-        let Some(definition) = self.state.definitions.get(&claim.definition).cloned() else { return };
-        let (kind, began_index) = (ActionKind::Notify, self.state.index);
-        let op = self.run_agent_with_notice(&key, Some(claim.epoch), kind, &definition, claim.role, Some(notice_round));
-        let stage = OpStage::Running(op);
-        let timeout = self.action_settings(&key, &definition, kind, claim.role).timeout;
-        let notice_round = Some(notice_round);
-        self.ops.running.insert(
-            key,
-            ClaimOp { epoch: claim.epoch, kind, began_index, notice_round, began_isolated: false, timeout, stage },
-        );
-    }
-
-    /// Runs an agent and returns the number of the operation.
-    pub(super) fn run_agent(
-        &mut self,
-        key: &ClaimKey,
-        epoch: Option<Epoch>,
-        kind: ActionKind,
-        definition: &Arc<InstanceDefinition>,
-        role: Role,
-    ) -> OpId {
-        self.run_agent_with_notice(key, epoch, kind, definition, role, None)
-    }
-
-    fn run_agent_with_notice(
-        &mut self,
-        key: &ClaimKey,
-        epoch: Option<Epoch>,
-        kind: ActionKind,
-        definition: &Arc<InstanceDefinition>,
-        role: Role,
-        notice_round: Option<NoticeRound>,
-    ) -> OpId {
-        let op = self.next_op_id();
-        let ActionSettings { interval, timeout, depth } = self.action_settings(key, definition, kind, role);
-        let files = self.files_for_action(key, kind, definition);
-        let request = AgentRequest {
-            kind,
-            instance: key.instance.clone(),
-            definition: Arc::clone(definition),
-            epoch,
-            node: self.config.node.clone(),
-            timeout,
-            interval,
-            depth,
-            peer: self.migration_peer(key, kind),
-            notice: self.notice_view(key, kind, notice_round),
-            // In OCF 1.1, `reload` makes the service read its files again.
-            legacy_reload: files.is_some() || self.reloads_by_ocf_1_0(definition),
-            files,
-        };
-        self.effects.push(Effect::RunAgent { op, request });
-        op
+        self.running.insert(key.clone(), op);
     }
 }
 
-/// The settings for an action in the manifest.
-fn operation_settings(definition: &InstanceDefinition, kind: ActionKind, role: Role) -> Option<&OperationSettings> {
-    match OpName::for_action(kind, role) {
-        OpName::Monitor | OpName::MonitorPromoted => monitor_for_role(definition, role),
-        name => definition.resource.operations.get(&name),
-    }
+/// Whether exactly this incarnation has the claim with this epoch.
+fn holds_claim(cx: &Context, key: &ClaimKey, epoch: Epoch) -> bool {
+    cx.state.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.incarnation == *cx.incarnation())
+}
+
+fn release_command(cx: &Context, key: &ClaimKey, claim: &Claim) -> Command {
+    Command::Release { key: key.clone(), epoch: claim.epoch, incarnation: cx.incarnation().clone() }
 }

@@ -1,185 +1,195 @@
 //! The recurring monitors of running instances.
 //!
-//! An instance may have a second monitor that looks deeper and runs less often. Only one of the two runs at a time. The
+//! An instance may have a second monitor that checks more deeply and runs less often. Only one of the two runs at a time. The
 //! deep one sees all that the usual one sees, so it counts as a run of both.
 
-use super::operation_settings;
-use crate::{Effect, Node};
-use hafen_model::{
-    ActionKind, DeepMonitor, Epoch, InstanceDefinition, MonitorDepths, MonitorResult, OpName, OperationSettings, Role,
-};
-use hafen_state::{Claim, ClaimKey, Phase, State};
-use std::sync::Arc;
+use crate::Effect;
+use crate::agent_call::{monitor_depths, monitor_for_role};
+use crate::context::Context;
+use crate::output::Output;
+use hafen_model::{DeepMonitor, Epoch, InstanceDefinition, InstanceId, MonitorResult, OperationSettings, Role};
+use hafen_state::{Claim, ClaimKey, Phase};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
+/// When a process of an instance ends, its monitor runs at once, but not sooner than this after the last monitor.
+const MIN_MONITOR_GAP: Duration = Duration::from_millis(100);
 /// The due time of a monitor that is switched off, or whose instance has failed.
-pub(super) const PAUSED: Duration = Duration::MAX;
+const PAUSED: Duration = Duration::MAX;
+
+/// When each instance on this node is monitored next.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Monitors {
+    schedules: BTreeMap<ClaimKey, MonitorSchedule>,
+    /// Instances whose processes are being watched.
+    watched: BTreeMap<ClaimKey, Epoch>,
+}
 
 #[derive(Debug, Clone)]
-pub(super) struct MonitorSchedule {
-    pub epoch: Epoch,
-    pub due_at: Duration,
+struct MonitorSchedule {
+    epoch: Epoch,
+    due_at: Duration,
     /// When the deep monitor is due. None: there is none, or the instance has failed.
-    pub deep_due_at: Option<Duration>,
+    deep_due_at: Option<Duration>,
     /// Whether the deep monitor runs now, or was the last to run.
-    pub is_deep: bool,
-    pub last_finished_at: Duration,
+    is_deep: bool,
+    last_finished_at: Duration,
 }
 
 impl MonitorSchedule {
-    /// When the first of the two is due.
-    pub fn next_due(&self) -> Duration {
+    /// An instance is monitored at once if an earlier daemon started it or a probe found it. The first monitors of all
+    /// others are spread over the interval.
+    fn new(key: &ClaimKey, claim: &Claim, interval: Duration, now: Duration) -> Self {
+        let is_immediate = claim.granted_at == claim.changed_at || claim.incarnation.counter > 1;
+        let due_at = if is_immediate { now } else { now + interval.mul_f64(jitter_fraction(key, claim.epoch)) };
+        Self { epoch: claim.epoch, due_at, deep_due_at: None, is_deep: false, last_finished_at: Duration::ZERO }
+    }
+
+    /// When the first of the two monitors is due.
+    fn next_due(&self) -> Duration {
         self.deep_due_at.map_or(self.due_at, |due| due.min(self.due_at))
     }
 }
 
-/// How often an action is repeated, how long it may take, and how deeply a monitor looks.
-pub(super) struct ActionSettings {
-    pub interval: Duration,
-    pub timeout: Duration,
-    pub depth: Option<u32>,
-}
+impl Monitors {
+    /// When the next monitor is due, among the instances for which `can_run` is true.
+    pub fn next_due(&self, can_run: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
+        let runnable = self.schedules.iter().filter(|(key, _)| can_run(key));
+        runnable.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != PAUSED).min()
+    }
 
-impl Node {
-    /// Runs the recurring monitors of all running instances, and has their processes watched.
-    pub(crate) fn run_monitors(&mut self) {
-        let now = self.now;
-        let state = Arc::clone(&self.state);
-        let incarnation = self.config.incarnation.clone();
-        let is_running = |claim: &Claim| {
-            claim.incarnation == incarnation && claim.phase == Phase::Running && claim.failure.is_none()
-        };
-        // Instances that are not monitored now must not keep waking this node up.
-        self.ops.monitors.retain(|key, monitor| {
-            let claim = state.claims.get(key);
-            let has_failed = claim.is_some_and(|claim| claim.failure.is_some());
-            if has_failed {
-                (monitor.due_at, monitor.deep_due_at) = (PAUSED, None);
+    /// Whether the monitor that runs or begins now is the deep one.
+    pub fn is_deep(&self, key: &ClaimKey) -> bool {
+        self.schedules.get(key).is_some_and(|schedule| schedule.is_deep)
+    }
+
+    /// Makes the monitor of this instance due as soon as [`MIN_MONITOR_GAP`] allows.
+    pub fn make_due(&mut self, instance: &InstanceId, now: Duration) {
+        for (key, schedule) in &mut self.schedules {
+            if &key.instance == instance {
+                schedule.due_at = schedule.due_at.min(now.max(schedule.last_finished_at + MIN_MONITOR_GAP));
             }
-            has_failed || claim.is_some_and(is_running)
+        }
+    }
+
+    /// Stops monitoring and watching the instances whose claims are no longer held.
+    pub fn retain_claims(&mut self, is_held: impl Fn(&ClaimKey, Epoch) -> bool, out: &mut Output) {
+        self.schedules.retain(|key, schedule| is_held(key, schedule.epoch));
+        self.watched.retain(|key, epoch| {
+            let keep = is_held(key, *epoch);
+            if !keep {
+                out.emit(Effect::UnwatchProcesses { instance: key.instance.clone() });
+            }
+            keep
         });
-        for (key, claim) in state.claims_on(&self.config.node.clone()).filter(|(_, claim)| is_running(claim)) {
-            let Some(definition) = state.definitions.get(&claim.definition) else { continue };
-            if self.ops.watched.get(key) != Some(&claim.epoch) {
-                self.ops.watched.insert(key.clone(), claim.epoch);
-                let agent = definition.resource.agent.clone();
-                self.effects.push(Effect::WatchProcesses { instance: key.instance.clone(), agent });
+    }
+
+    /// Pauses the monitors of failed instances, and drops those of instances that are not running. They must not keep
+    /// waking this node up.
+    pub fn pause_or_drop_inactive(&mut self, cx: &Context) {
+        self.schedules.retain(|key, schedule| {
+            let Some(claim) = cx.state.claims.get(key) else { return false };
+            if claim.failure.is_some() {
+                schedule.due_at = PAUSED;
+                schedule.deep_due_at = None;
+                return true;
             }
-            let interval =
-                monitor_for_role(definition, claim.role).map(|monitor| monitor.interval).filter(|i| !i.is_zero());
-            let deep = monitor_depths(&state, key).deep;
-            if interval.is_none() && deep.is_none() {
-                self.ops.monitors.remove(key);
-                continue;
-            }
-            if !self.ops.monitors.contains_key(key) {
-                // Monitor an instance at once if an earlier daemon started it or a probe found it. The first monitors of
-                // all others are spread over the interval.
-                let is_immediate = claim.granted_at == claim.changed_at || claim.incarnation.counter > 1;
-                let initial_delay = interval
-                    .filter(|_| !is_immediate)
-                    .map(|interval| interval.mul_f64(jitter_fraction(key, claim.epoch)));
-                let due_at = now + initial_delay.unwrap_or_default();
-                let schedule = MonitorSchedule {
-                    epoch: claim.epoch,
-                    due_at,
-                    deep_due_at: None,
-                    is_deep: false,
-                    last_finished_at: Duration::ZERO,
-                };
-                self.ops.monitors.insert(key.clone(), schedule);
-            }
-            let Some(monitor) = self.ops.monitors.get_mut(key) else { continue };
-            if interval.is_none() {
-                monitor.due_at = PAUSED;
-            } else if monitor.due_at == PAUSED {
-                // The failure was forgiven after a maintenance.
-                monitor.due_at = now;
-            }
-            monitor.deep_due_at = deep.map(|deep| {
-                let first_due_at = || {
-                    // Perhaps only the deep monitor can see that the failure is still there.
-                    let has_failed = state.history.get(key).is_some_and(|record| record.fail_count > 0);
-                    if has_failed { now } else { now + deep.interval.mul_f64(jitter_fraction(key, claim.epoch)) }
-                };
-                // A shorter interval counts at once.
-                monitor.deep_due_at.unwrap_or_else(first_due_at).min(now + deep.interval)
+            is_active(cx, claim)
+        });
+    }
+
+    /// Watches the processes of a running instance, and adjusts its schedule to its definition.
+    pub fn update_schedule(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
+        let Some(definition) = active_definition(cx, claim) else { return };
+        if self.watched.get(key) != Some(&claim.epoch) {
+            self.watched.insert(key.clone(), claim.epoch);
+            out.emit(Effect::WatchProcesses {
+                instance: key.instance.clone(),
+                agent: definition.resource.agent.clone(),
             });
-            if monitor.next_due() <= now && !self.ops.running.contains_key(key) && !self.isolation.has_stopped(key) {
-                monitor.is_deep = monitor.deep_due_at.is_some_and(|due| due <= now);
-                self.start_op(key.clone(), claim, ActionKind::Monitor);
-            }
         }
-    }
-
-    /// The terms of an action that begins now.
-    pub(super) fn action_settings(
-        &self,
-        key: &ClaimKey,
-        definition: &InstanceDefinition,
-        kind: ActionKind,
-        role: Role,
-    ) -> ActionSettings {
-        let operation = operation_settings(definition, kind, role);
-        let timeout = operation.map_or(OperationSettings::DEFAULT_TIMEOUT, |operation| operation.timeout);
-        if kind != ActionKind::Monitor {
-            return ActionSettings { interval: Duration::ZERO, timeout, depth: None };
+        // An interval of zero switches the usual monitor off.
+        let interval = monitor_for_role(definition, claim.role).map_or(Duration::ZERO, |monitor| monitor.interval);
+        let deep = monitor_depths(&cx.state, key).deep;
+        if interval.is_zero() && deep.is_none() {
+            self.schedules.remove(key);
+            return;
         }
-        let depths = monitor_depths(&self.state, key);
-        if let Some(DeepMonitor { interval, timeout, depth }) = depths.deep.filter(|_| self.ops.is_deep_monitor(key)) {
-            return ActionSettings { interval, timeout, depth: Some(depth) };
-        }
-        let depth = match promoted_monitor(definition, role) {
-            Some(_) => depths.monitor_promoted,
-            None => depths.monitor,
+        let schedule = match self.schedules.get_mut(key) {
+            Some(schedule) => schedule,
+            None => self.schedules.entry(key.clone()).or_insert(MonitorSchedule::new(key, claim, interval, cx.now)),
         };
-        ActionSettings { interval: operation.map_or(Duration::ZERO, |operation| operation.interval), timeout, depth }
-    }
-
-    /// Sets when the next monitor is due. Returns whether the reading agrees with the claim.
-    pub(super) fn finish_monitor(&mut self, key: &ClaimKey, claim: &Claim, reading: MonitorResult) -> bool {
-        if let Some(monitor) = self.ops.monitors.get_mut(key) {
-            let definition = self.state.definitions.get(&claim.definition);
-            let interval = definition
-                .and_then(|definition| monitor_for_role(definition, claim.role))
-                .map(|operation| operation.interval);
-            (monitor.last_finished_at, monitor.due_at) =
-                (self.now, self.now + interval.unwrap_or(OperationSettings::DEFAULT_TIMEOUT));
-            if monitor.is_deep {
-                monitor.deep_due_at = monitor_depths(&self.state, key).deep.map(|deep| self.now + deep.interval);
-            }
+        if interval.is_zero() {
+            schedule.due_at = PAUSED;
+        } else if schedule.due_at == PAUSED {
+            // The failure was cleared after a maintenance.
+            schedule.due_at = cx.now;
         }
-        reading_matches_claim(claim, reading)
+        let Some(deep) = deep else {
+            schedule.deep_due_at = None;
+            return;
+        };
+        let deep_due_at = schedule.deep_due_at.unwrap_or_else(|| first_deep_due_at(cx, key, claim, &deep));
+        // A shorter interval counts at once.
+        schedule.deep_due_at = Some(deep_due_at.min(cx.now + deep.interval));
     }
 
-    /// The monitor could not be run. It is due again after a pause.
-    pub(super) fn postpone_monitor(&mut self, key: &ClaimKey) {
-        if let Some(monitor) = self.ops.monitors.get_mut(key) {
-            (monitor.last_finished_at, monitor.due_at) = (self.now, self.exec_retries.next_due().unwrap_or(self.now));
-            if monitor.is_deep {
-                monitor.deep_due_at = Some(monitor.due_at);
-            }
+    /// Returns whether a monitor of this instance is due. If so, selects which of the two runs.
+    pub fn select_due(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
+        let Some(schedule) = self.schedules.get_mut(key) else { return false };
+        if schedule.next_due() > cx.now || active_definition(cx, claim).is_none() {
+            return false;
+        }
+        schedule.is_deep = schedule.deep_due_at.is_some_and(|due| due <= cx.now);
+        true
+    }
+
+    /// Sets when the next monitor is due, after one has ended.
+    pub fn on_finished(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) {
+        let Some(schedule) = self.schedules.get_mut(key) else { return };
+        let definition = cx.state.definitions.get(&claim.definition);
+        let monitor = definition.and_then(|definition| monitor_for_role(definition, claim.role));
+        schedule.last_finished_at = cx.now;
+        schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
+        if schedule.is_deep {
+            schedule.deep_due_at = monitor_depths(&cx.state, key).deep.map(|deep| cx.now + deep.interval);
+        }
+    }
+
+    /// The monitor could not be run. It is due again at `retry_at`.
+    pub fn postpone(&mut self, key: &ClaimKey, retry_at: Duration, now: Duration) {
+        let Some(schedule) = self.schedules.get_mut(key) else { return };
+        schedule.last_finished_at = now;
+        schedule.due_at = retry_at;
+        if schedule.is_deep {
+            schedule.deep_due_at = Some(retry_at);
         }
     }
 }
 
-/// The monitor for a role. Promoted instances may have one of their own.
-pub(super) fn monitor_for_role(definition: &InstanceDefinition, role: Role) -> Option<&OperationSettings> {
-    promoted_monitor(definition, role).or_else(|| definition.resource.operations.get(&OpName::Monitor))
+/// Whether this incarnation has the claim, and the instance runs without a failure.
+fn is_active(cx: &Context, claim: &Claim) -> bool {
+    claim.incarnation == *cx.incarnation() && claim.phase == Phase::Running && claim.failure.is_none()
 }
 
-/// The monitor that only promoted instances have.
-fn promoted_monitor(definition: &InstanceDefinition, role: Role) -> Option<&OperationSettings> {
-    definition.resource.operations.get(&OpName::MonitorPromoted).filter(|_| role == Role::Promoted)
+/// The definition of an instance that must be monitored.
+fn active_definition<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a InstanceDefinition> {
+    if !is_active(cx, claim) {
+        return None;
+    }
+    cx.state.definitions.get(&claim.definition).map(AsRef::as_ref)
 }
 
-/// How deeply the target has an instance monitored.
-fn monitor_depths(state: &State, key: &ClaimKey) -> MonitorDepths {
-    state.spec().and_then(|spec| spec.depths.get(&key.instance.resource)).copied().unwrap_or_default()
+fn first_deep_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMonitor) -> Duration {
+    // Perhaps only the deep monitor can see that an earlier failure is still there.
+    if cx.state.history.get(key).is_some_and(|record| record.fail_count > 0) {
+        return cx.now;
+    }
+    cx.now + deep.interval.mul_f64(jitter_fraction(key, claim.epoch))
 }
 
 /// Whether a monitor's reading agrees with the claim.
-fn reading_matches_claim(claim: &Claim, reading: MonitorResult) -> bool {
+pub(super) fn reading_matches_claim(claim: &Claim, reading: MonitorResult) -> bool {
     match claim.role {
         Role::Promoted => reading == MonitorResult::RunningPromoted,
         Role::Started => matches!(reading, MonitorResult::Running | MonitorResult::RunningPromoted),

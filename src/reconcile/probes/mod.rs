@@ -6,10 +6,15 @@
 
 pub(crate) mod reprobes;
 
-use super::node::ProposalTag;
-use super::{Node, OpId};
+use crate::OpId;
+use crate::agent_call::{AgentCall, last_line};
+use crate::context::Context;
+use crate::file_sets::FileSetScheduler;
+use crate::ops::ClaimOps;
+use crate::output::Output;
+use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{ActionKind, AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId, Role};
+use hafen_model::{AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::collections::BTreeMap;
@@ -27,21 +32,13 @@ const MIN_CONCURRENT_PROBES: usize = 4;
 const MAX_CONCURRENT_PROBES: usize = 16;
 
 #[derive(Debug, Clone, Default)]
-pub(super) struct ProbeTracker {
+pub(crate) struct ProbeTracker {
     pending: BTreeMap<ResourceId, PendingProbe>,
-}
-
-/// What may begin in this step.
-struct ProbeBudget {
-    free_slots: usize,
-    /// Whether reports may be proposed: only if no earlier ones are under way.
-    may_report: bool,
 }
 
 #[derive(Debug, Clone)]
 struct PendingProbe {
-    identity: Digest,
-    began_index: LogIndex,
+    subject: ProbeSubject,
     tries: u32,
     stage: ProbeStage,
 }
@@ -50,14 +47,49 @@ struct PendingProbe {
 enum ProbeStage {
     Running(OpId),
     Waiting { until: Duration },
-    Reporting { reading: MonitorResult, text: String, is_proposed: bool },
+    Reporting { result: ProbeResult, is_proposed: bool },
+}
+
+/// What a probe was about. With it, the log can tell whether the result still counts.
+#[derive(Debug, Clone, Copy)]
+struct ProbeSubject {
+    /// The identity of the probed definition.
+    identity: Digest,
+    /// The last entry that this node had applied when the probe began.
+    began_index: LogIndex,
+}
+
+#[derive(Debug, Clone)]
+struct ProbeResult {
+    reading: MonitorResult,
+    text: String,
+}
+
+impl ProbeResult {
+    fn new(outcome: &AgentOutcome) -> Self {
+        Self { reading: outcome.monitor_result(), text: last_line(&outcome.output) }
+    }
+
+    /// Proposes the report of this result. Returns whether it was proposed.
+    fn propose(&self, cx: &Context, resource: &ResourceId, subject: ProbeSubject, out: &mut Output) -> bool {
+        let report = ProbeReport {
+            resource: resource.clone(),
+            node: cx.node().clone(),
+            incarnation: cx.incarnation().clone(),
+            identity: subject.identity,
+            reading: self.reading,
+            began: subject.began_index,
+            text: self.text.clone(),
+        };
+        out.propose_once(ProposalTag::Probe(resource.clone()), Command::Probe(report))
+    }
 }
 
 impl ProbeTracker {
     /// Whether a probe has seen that the resource does not run here, and only its report is missing.
     pub fn saw_stopped(&self, resource: &ResourceId) -> bool {
         self.pending.get(resource).is_some_and(|probe| match &probe.stage {
-            ProbeStage::Reporting { reading, .. } => reading.proves_stopped(),
+            ProbeStage::Reporting { result, .. } => result.reading.proves_stopped(),
             ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
         })
     }
@@ -72,111 +104,91 @@ impl ProbeTracker {
             .min()
     }
 
-    /// Takes the result of a probe. False if the operation belongs to another module.
+    /// Handles the result of a probe. Returns false if the operation belongs to another part of the node.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
-        let matching = self
-            .pending
-            .values_mut()
-            .find(|candidate| matches!(candidate.stage, ProbeStage::Running(running_op) if running_op == op));
-        let Some(probe) = matching else { return false };
-        let reading = outcome.monitor_result();
+        let mut probes = self.pending.values_mut();
+        let Some(probe) = probes.find(|probe| matches!(probe.stage, ProbeStage::Running(id) if id == op)) else {
+            return false;
+        };
         // The probe could not be run, so it gives no answer and does not count as a try.
         if outcome.status == ExecStatus::NotRun && !planted(Planted::NotRunFails) {
             probe.stage = ProbeStage::Waiting { until: now + RETRY_DELAY };
             return true;
         }
         probe.tries += 1;
+        let result = ProbeResult::new(outcome);
         let is_inconclusive =
-            matches!(reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
+            matches!(result.reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
         probe.stage = if is_inconclusive && probe.tries < MAX_TRIES {
             ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
-            let line = outcome.output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-            ProbeStage::Reporting { reading, text: line.trim().chars().take(200).collect(), is_proposed: false }
+            ProbeStage::Reporting { result, is_proposed: false }
         };
         true
     }
 
     /// The log has answered the report. If it was refused, the graph says whether another probe is needed.
-    pub fn on_report_answered(&mut self, resource: &ResourceId, _accepted: bool) {
+    pub fn on_report_answered(&mut self, resource: &ResourceId) {
         self.pending.remove(resource);
     }
 
+    /// The proposal of a report has failed, so it is proposed again.
     pub fn on_report_failed(&mut self, resource: &ResourceId) {
-        if let Some(PendingProbe { stage: ProbeStage::Reporting { is_proposed, .. }, .. }) =
-            self.pending.get_mut(resource)
+        if let Some(probe) = self.pending.get_mut(resource)
+            && let ProbeStage::Reporting { is_proposed, .. } = &mut probe.stage
         {
             *is_proposed = false;
         }
     }
-}
 
-impl Node {
-    pub(super) fn run_probes(&mut self) {
-        let ready_probes: Vec<ClaimKey> = self
-            .graph
-            .ready(&self.config.node)
-            .filter(|step| matches!(step.kind, StepKind::Probe))
-            .map(|step| step.key.clone())
-            .collect();
-        // Drop results that no step needs any more. They would be too old later, and would keep waking this node up.
-        let is_wanted = |resource: &ResourceId| ready_probes.iter().any(|key| &key.instance.resource == resource);
-        self.probes.pending.retain(|resource, probe| match probe.stage {
-            ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
-            ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => is_wanted(resource),
-        });
-        let running_count =
-            self.probes.pending.values().filter(|candidate| matches!(candidate.stage, ProbeStage::Running(_))).count();
-        let max_concurrent = (self.config.cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
-        let mut budget = ProbeBudget {
-            free_slots: max_concurrent.saturating_sub(running_count),
-            may_report: !self.has_probe_reports_in_flight(),
-        };
-        for key in ready_probes {
-            self.advance_probe(key, &mut budget);
+    /// Starts the probes that the graph asks for, and reports those that have ended.
+    pub fn run(&mut self, cx: &Context, ops: &ClaimOps, file_sets: &FileSetScheduler, out: &mut Output) {
+        let wanted: Vec<&ClaimKey> =
+            cx.graph.ready(cx.node()).filter(|step| step.kind == StepKind::Probe).map(|step| &step.key).collect();
+        self.drop_unwanted(&wanted);
+        let mut free_slots = self.free_slots(cx.config.cores);
+        let may_report = !out.proposals.has_probe_reports_in_flight();
+        for key in wanted {
+            let resource = &key.instance.resource;
+            let mut tries = 0;
+            if let Some(probe) = self.pending.get_mut(resource) {
+                match &mut probe.stage {
+                    ProbeStage::Waiting { until } if *until <= cx.now => tries = probe.tries,
+                    ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
+                    ProbeStage::Reporting { result, is_proposed } => {
+                        if may_report && !*is_proposed {
+                            *is_proposed = result.propose(cx, resource, probe.subject, out);
+                        }
+                        continue;
+                    }
+                }
+            }
+            // While an operation on this resource is under way here, a probe proves nothing.
+            if free_slots == 0 || !ops.is_free(key) || file_sets.holds_back(cx, &StepKind::Probe, resource) {
+                continue;
+            }
+            let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
+            let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
+            let op = AgentCall::probe(key, definition).run(cx, out);
+            self.pending.insert(resource.clone(), PendingProbe { subject, tries, stage: ProbeStage::Running(op) });
+            free_slots -= 1;
         }
     }
 
-    fn advance_probe(&mut self, key: ClaimKey, budget: &mut ProbeBudget) {
-        let resource = &key.instance.resource;
-        let tries = match self.probes.pending.get(resource) {
-            Some(probe) => match &probe.stage {
-                ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => return,
-                ProbeStage::Waiting { until } if *until > self.now => return,
-                ProbeStage::Waiting { .. } => probe.tries,
-                ProbeStage::Reporting { reading, text, .. } => {
-                    let command = Command::Probe(ProbeReport {
-                        resource: resource.clone(),
-                        node: self.config.node.clone(),
-                        incarnation: self.config.incarnation.clone(),
-                        identity: probe.identity,
-                        reading: *reading,
-                        began: probe.began_index,
-                        text: text.clone(),
-                    });
-                    if budget.may_report
-                        && self.propose_once(ProposalTag::Probe(resource.clone()), command)
-                        && let Some(PendingProbe { stage: ProbeStage::Reporting { is_proposed, .. }, .. }) =
-                            self.probes.pending.get_mut(resource)
-                    {
-                        *is_proposed = true;
-                    }
-                    return;
-                }
-            },
-            None => 0,
-        };
-        // While an operation on this resource is under way here, a probe proves nothing.
-        if budget.free_slots == 0 || !self.ops.is_free(&key) || self.waits_for_files(&StepKind::Probe, resource) {
-            return;
-        }
-        let Some((_, definition)) = self.state.current_definition(resource) else { return };
-        let definition = definition.clone();
-        let identity = definition.resource.identity_digest();
-        let op = self.run_agent(&key, None, ActionKind::Probe, &definition, Role::Started);
-        let began_index = self.state.index;
-        let stage = ProbeStage::Running(op);
-        self.probes.pending.insert(key.instance.resource, PendingProbe { identity, began_index, tries, stage });
-        budget.free_slots -= 1;
+    /// Drops results that no step needs any more. They would be too old later, and would keep waking this node up.
+    fn drop_unwanted(&mut self, wanted: &[&ClaimKey]) {
+        self.pending.retain(|resource, probe| match probe.stage {
+            ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
+            ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => {
+                wanted.iter().any(|key| &key.instance.resource == resource)
+            }
+        });
+    }
+
+    /// How many more probes may run now.
+    fn free_slots(&self, cores: usize) -> usize {
+        let running_count = self.pending.values().filter(|probe| matches!(probe.stage, ProbeStage::Running(_))).count();
+        let limit = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
+        limit.saturating_sub(running_count)
     }
 }

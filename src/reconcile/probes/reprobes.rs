@@ -1,5 +1,5 @@
-//! Repeated probes of whatever keeps a service down, so that the service recovers without a cleanup by an operator; and
-//! of what this node may have to take over, so that a missing agent is known before.
+//! Repeated probes. They let a service recover without a cleanup by an operator, and they find a missing agent before
+//! a failover needs it.
 //!
 //! Input: readings and claims of this node that keep a service from running: an agent or unit that is not installed, or
 //! a failed stop that blocks the claim. Output: probes with growing pauses, and a report or a release when a probe
@@ -10,11 +10,15 @@
 //! - this module never starts or stops anything, and no start waits for it;
 //! - a claim that is blocked by `onFail: Block` stays blocked, unless a stop or a probe was the action that failed.
 
-use crate::node::ProposalTag;
-use crate::{Node, OpId};
-use hafen_model::{ActionKind, AgentOutcome, Digest, LogIndex, MonitorResult, NodeId, ResourceId, Role};
+use super::{ProbeResult, ProbeSubject};
+use crate::OpId;
+use crate::agent_call::AgentCall;
+use crate::context::Context;
+use crate::ops::ClaimOps;
+use crate::output::Output;
+use hafen_model::{ActionKind, AgentOutcome, InstanceId, LogIndex, MonitorResult, ResourceId};
 use hafen_plan as plan;
-use hafen_state::{ClaimKey, Command, Phase, Probe, ProbeKey, ProbeReport, State};
+use hafen_state::{ClaimKey, Phase, ProbeKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -42,7 +46,7 @@ enum ReprobeCause {
     NotInstalled(ResourceId, LogIndex),
     /// The stop of this claim failed. The index is the last change of the claim.
     StopFailed(ClaimKey, LogIndex),
-    /// It does not run here, but may. The index is the entry of the last reading.
+    /// The resource does not run here, but may have to. The index is the entry of the last reading.
     Standby(ResourceId, LogIndex),
 }
 
@@ -50,41 +54,48 @@ enum ReprobeCause {
 struct ReprobeSchedule {
     next_at: Duration,
     backoff: Duration,
-    /// The identity of the probed definition, and the applied index when the probe began.
-    probe_context: Option<(Digest, LogIndex)>,
-    /// A reading that changes something. Kept until the log has it.
-    unreported_reading: Option<(MonitorResult, String)>,
+    /// What the last probe without a claim was about.
+    subject: Option<ProbeSubject>,
+    /// A result that changes something. It is kept until the log has it.
+    unreported_result: Option<ProbeResult>,
+}
+
+impl ReprobeSchedule {
+    fn new(next_at: Duration) -> Self {
+        Self { next_at, backoff: MIN_BACKOFF, subject: None, unreported_result: None }
+    }
 }
 
 impl Reprobes {
     pub fn next_due(&self) -> Option<Duration> {
-        // While all places are taken, the end of a probe wakes this node up.
+        // While the most probes run that may, the end of one of them wakes this node up.
         if self.running.len() >= MAX_CONCURRENT_PROBES {
             return None;
         }
-        let is_reported = |schedule: &&ReprobeSchedule| schedule.unreported_reading.is_none();
-        let idle_schedules =
-            self.schedules.iter().filter(|(cause, _)| !self.running.values().any(|other| other == *cause));
-        idle_schedules
-            .map(|(_, schedule)| schedule)
-            .filter(is_reported)
-            .map(|schedule| schedule.next_at)
-            .chain(self.next_standby_round)
-            .min()
+        let mut due_times = Vec::from_iter(self.next_standby_round);
+        for (cause, schedule) in &self.schedules {
+            let is_running = self.running.values().any(|running| running == cause);
+            if !is_running && schedule.unreported_result.is_none() {
+                due_times.push(schedule.next_at);
+            }
+        }
+        due_times.into_iter().min()
     }
 
-    /// Takes the result of a probe. False if the operation belongs to another module.
+    /// Handles the result of a probe. Returns false if the operation belongs to another part of the node.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
         let Some(cause) = self.running.remove(&op) else { return false };
         self.record_outcome(&cause, outcome, now);
         true
     }
 
-    /// Takes the result of a probe under a claim, which `ops` has run.
+    /// Handles the result of a probe under a claim, which `ops` has run.
     pub fn on_claimed_probe_finished(&mut self, key: &ClaimKey, outcome: &AgentOutcome, now: Duration) {
         let causes: Vec<ReprobeCause> = self.schedules.keys().cloned().collect();
-        for cause in causes.iter().filter(|cause| matches!(cause, ReprobeCause::StopFailed(other, _) if other == key)) {
-            self.record_outcome(cause, outcome, now);
+        for cause in causes {
+            if matches!(&cause, ReprobeCause::StopFailed(blocked, _) if blocked == key) {
+                self.record_outcome(&cause, outcome, now);
+            }
         }
     }
 
@@ -92,171 +103,159 @@ impl Reprobes {
         let Some(schedule) = self.schedules.get_mut(cause) else { return };
         schedule.backoff = (schedule.backoff * 2).min(MAX_BACKOFF);
         schedule.next_at = now + schedule.backoff;
-        let reading = outcome.monitor_result();
-        if matches!(cause, ReprobeCause::Standby(..))
-            && !matches!(reading, MonitorResult::NotInstalled | MonitorResult::Unknown)
-        {
-            // All is well, until the next round.
-            self.schedules.remove(cause);
-            return;
-        }
+        let result = ProbeResult::new(outcome);
+        let is_installed = !matches!(result.reading, MonitorResult::NotInstalled | MonitorResult::Unknown);
         let is_change = match cause {
-            ReprobeCause::NotInstalled(..) => !matches!(reading, MonitorResult::NotInstalled | MonitorResult::Unknown),
-            ReprobeCause::StopFailed(..) => reading == MonitorResult::Stopped,
-            ReprobeCause::Standby(..) => reading == MonitorResult::NotInstalled,
-        };
-        schedule.unreported_reading = is_change.then(|| (reading, crate::ops::last_line(&outcome.output)));
-    }
-}
-
-impl Node {
-    pub(crate) fn run_reprobes(&mut self) {
-        let causes = self.reprobe_causes();
-        let (state, me) = (&self.state, &self.config.node);
-        self.reprobes.schedules.retain(|cause, _| match cause {
-            ReprobeCause::Standby(resource, reading_index) => {
-                standby_reading_index(state, me, resource) == Some(*reading_index)
+            ReprobeCause::NotInstalled(..) => is_installed,
+            ReprobeCause::StopFailed(..) => result.reading == MonitorResult::Stopped,
+            ReprobeCause::Standby(..) if is_installed => {
+                // The next round probes this resource again.
+                self.schedules.remove(cause);
+                return;
             }
+            ReprobeCause::Standby(..) => result.reading == MonitorResult::NotInstalled,
+        };
+        schedule.unreported_result = if is_change { Some(result) } else { None };
+    }
+
+    /// Starts the probes that are due, and reports those that have shown a change.
+    pub fn run(&mut self, cx: &Context, ops: &mut ClaimOps, out: &mut Output) {
+        self.update_schedules(cx);
+        for (cause, schedule) in &mut self.schedules {
+            if let Some(result) = &schedule.unreported_result {
+                report_change(cx, cause, schedule.subject, result, ops, out);
+                continue;
+            }
+            if schedule.next_at > cx.now || self.running.len() >= MAX_CONCURRENT_PROBES {
+                continue;
+            }
+            // Set the next time even if the probe cannot begin now. Otherwise it would keep waking this node up.
+            schedule.next_at = cx.now + schedule.backoff;
+            match cause {
+                ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
+                    if let Some((op, subject)) = start_unclaimed_probe(cx, resource, ops, out) {
+                        schedule.subject = Some(subject);
+                        self.running.insert(op, cause.clone());
+                    }
+                }
+                ReprobeCause::StopFailed(key, _) => {
+                    if let Some(claim) = cx.own_claim(key)
+                        && ops.is_free(key)
+                    {
+                        ops.start(cx, key, claim, ActionKind::Probe, out);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Drops the schedules whose cause is gone, and adds schedules for new causes.
+    fn update_schedules(&mut self, cx: &Context) {
+        let causes = blocking_causes(cx);
+        self.schedules.retain(|cause, _| match cause {
+            ReprobeCause::Standby(resource, index) => standby_reading_index(cx, resource) == Some(*index),
             ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => causes.contains(cause),
         });
-        self.schedule_standby_probes();
+        self.schedule_standby_probes(cx);
         for cause in causes {
-            let initial_schedule = ReprobeSchedule {
-                next_at: self.now + MIN_BACKOFF,
-                backoff: MIN_BACKOFF,
-                probe_context: None,
-                unreported_reading: None,
-            };
-            self.reprobes.schedules.entry(cause).or_insert(initial_schedule);
-        }
-        let schedules: Vec<(ReprobeCause, ReprobeSchedule)> =
-            self.reprobes.schedules.iter().map(|(cause, schedule)| (cause.clone(), schedule.clone())).collect();
-        for (cause, schedule) in schedules {
-            match schedule.unreported_reading {
-                Some((reading, text)) => self.report_reprobe(&cause, schedule.probe_context, reading, text),
-                None if schedule.next_at <= self.now && self.reprobes.running.len() < MAX_CONCURRENT_PROBES => {
-                    // Set the next time even if the probe cannot begin now. Otherwise the due probe would keep waking
-                    // this node up.
-                    let next_at = self.now + schedule.backoff;
-                    self.reprobes.schedules.entry(cause.clone()).and_modify(|schedule| schedule.next_at = next_at);
-                    self.start_reprobe(cause);
-                }
-                None => {}
-            }
+            self.schedules.entry(cause).or_insert(ReprobeSchedule::new(cx.now + MIN_BACKOFF));
         }
     }
 
     /// Begins to probe what this node may have to take over, if it is time.
-    fn schedule_standby_probes(&mut self) {
-        let next_round = *self.reprobes.next_standby_round.get_or_insert(self.now + STANDBY_PROBE_INTERVAL);
-        if next_round > self.now {
+    fn schedule_standby_probes(&mut self, cx: &Context) {
+        let next_round = *self.next_standby_round.get_or_insert(cx.now + STANDBY_PROBE_INTERVAL);
+        if next_round > cx.now {
             return;
         }
-        self.reprobes.next_standby_round = Some(self.now + STANDBY_PROBE_INTERVAL);
-        let Some(spec) = self.state.spec().filter(|_| self.isolation.isolated_since.is_none() && !self.is_leaving())
-        else {
+        self.next_standby_round = Some(cx.now + STANDBY_PROBE_INTERVAL);
+        if cx.is_isolated() || cx.is_leaving() {
             return;
-        };
-        for resource in plan::standby_resources(spec, &self.state, &self.config.node) {
-            if let Some(reading_index) = standby_reading_index(&self.state, &self.config.node, &resource) {
-                let initial_schedule = ReprobeSchedule {
-                    next_at: self.now,
-                    backoff: MIN_BACKOFF,
-                    probe_context: None,
-                    unreported_reading: None,
-                };
-                self.reprobes
-                    .schedules
-                    .entry(ReprobeCause::Standby(resource, reading_index))
-                    .or_insert(initial_schedule);
-            }
         }
-    }
-
-    fn reprobe_causes(&self) -> Vec<ReprobeCause> {
-        let me = &self.config.node;
-        let is_claimed = |name: &ResourceId| self.state.claims_of(name).any(|(key, _)| &key.node == me);
-        let not_installed = |(key, probe): &(&ProbeKey, &Probe)| {
-            &key.node == me && probe.reading == MonitorResult::NotInstalled && !is_claimed(&key.resource)
-        };
-        let not_installed = self.state.probes.iter().filter(not_installed);
-        let not_installed =
-            not_installed.map(|(key, probe)| ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
-        let blocked = self.state.claims_on(me).filter(|(key, claim)| {
-            let is_stop_or_probe = |kind| matches!(kind, ActionKind::Stop | ActionKind::Probe);
-            self.own_claim(key).is_some()
-                && claim.failure.as_ref().is_some_and(|failure| failure.blocked && is_stop_or_probe(failure.action))
-        });
-        let blocked = blocked.map(|(key, claim)| ReprobeCause::StopFailed(key.clone(), claim.changed_at));
-        not_installed.chain(blocked).collect()
-    }
-
-    fn start_reprobe(&mut self, cause: ReprobeCause) {
-        match &cause {
-            ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
-                let Some((_, definition)) = self.state.current_definition(resource) else { return };
-                let (definition, identity) = (definition.clone(), definition.resource.identity_digest());
-                let number = definition.clone.as_ref().map(|_| 0);
-                let instance = hafen_model::InstanceId { resource: resource.clone(), number };
-                let key = ClaimKey { instance, node: self.config.node.clone() };
-                if !self.ops.is_free(&key) {
-                    return;
-                }
-                let probe_context = Some((identity, self.state.index));
-                self.reprobes
-                    .schedules
-                    .entry(cause.clone())
-                    .and_modify(|schedule| schedule.probe_context = probe_context);
-                let op = self.run_agent(&key, None, ActionKind::Probe, &definition, Role::Started);
-                self.reprobes.running.insert(op, cause);
-            }
-            ReprobeCause::StopFailed(key, _) => {
-                let Some(claim) = self.own_claim(key).cloned().filter(|_| self.ops.is_free(key)) else { return };
-                self.start_op(key.clone(), &claim, ActionKind::Probe);
-            }
-        }
-    }
-
-    /// Proposes the command that follows from a probe. When the log has it, the cause is gone and these probes end.
-    fn report_reprobe(
-        &mut self,
-        cause: &ReprobeCause,
-        probe_context: Option<(Digest, LogIndex)>,
-        reading: MonitorResult,
-        text: String,
-    ) {
-        match cause {
-            ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
-                let Some((identity, began_index)) = probe_context else { return };
-                let (node, incarnation) = (self.config.node.clone(), self.config.incarnation.clone());
-                let report = ProbeReport {
-                    resource: resource.clone(),
-                    node,
-                    incarnation,
-                    identity,
-                    reading,
-                    began: began_index,
-                    text,
-                };
-                self.propose_once(ProposalTag::Probe(resource.clone()), Command::Probe(report));
-            }
-            ReprobeCause::StopFailed(key, _) => {
-                let Some(claim) = self.own_claim(key).cloned().filter(|_| self.ops.is_free(key)) else { return };
-                if claim.phase != Phase::Stopping {
-                    let command = self.advance_command(key.clone(), claim.epoch, Phase::Stopping);
-                    self.propose_once(ProposalTag::Op(key.clone()), command);
-                } else if !self.is_proposed(&ProposalTag::Op(key.clone())) {
-                    self.begin_release(key, &claim);
-                }
+        let Some(spec) = cx.state.spec() else { return };
+        for resource in plan::standby_resources(spec, &cx.state, cx.node()) {
+            if let Some(index) = standby_reading_index(cx, &resource) {
+                self.schedules.entry(ReprobeCause::Standby(resource, index)).or_insert(ReprobeSchedule::new(cx.now));
             }
         }
     }
 }
 
-/// The entry of the last reading, if it says that the resource could start on this node and does not run there.
-fn standby_reading_index(state: &State, node: &NodeId, resource: &ResourceId) -> Option<LogIndex> {
-    let key = ProbeKey { resource: resource.clone(), node: node.clone() };
-    let probe = state.probes.get(&key).filter(|probe| probe.reading == MonitorResult::Stopped)?;
-    let is_claimed = || state.claims_of(resource).any(|(key, _)| &key.node == node);
-    (state.is_probed(resource, node) && !is_claimed()).then_some(probe.at)
+/// The readings and claims of this node that keep a service from running here.
+fn blocking_causes(cx: &Context) -> Vec<ReprobeCause> {
+    let mut causes = Vec::new();
+    for (key, probe) in &cx.state.probes {
+        if &key.node == cx.node() && probe.reading == MonitorResult::NotInstalled && !cx.is_claimed_here(&key.resource)
+        {
+            causes.push(ReprobeCause::NotInstalled(key.resource.clone(), probe.at));
+        }
+    }
+    for (key, claim) in cx.local_claims() {
+        if let Some(failure) = &claim.failure
+            && failure.blocked
+            && matches!(failure.action, ActionKind::Stop | ActionKind::Probe)
+            && cx.own_claim(key).is_some()
+        {
+            causes.push(ReprobeCause::StopFailed(key.clone(), claim.changed_at));
+        }
+    }
+    causes
+}
+
+/// Probes a resource that has no claim here. None: the probe cannot begin now.
+fn start_unclaimed_probe(
+    cx: &Context,
+    resource: &ResourceId,
+    ops: &ClaimOps,
+    out: &mut Output,
+) -> Option<(OpId, ProbeSubject)> {
+    let (_, definition) = cx.state.current_definition(resource)?;
+    let number = if definition.clone.is_some() { Some(0) } else { None };
+    let key = ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: cx.node().clone() };
+    if !ops.is_free(&key) {
+        return None;
+    }
+    let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
+    Some((AgentCall::probe(&key, definition).run(cx, out), subject))
+}
+
+/// Proposes the command that follows from a probe. When the log has it, the cause is gone and these probes end.
+fn report_change(
+    cx: &Context,
+    cause: &ReprobeCause,
+    subject: Option<ProbeSubject>,
+    result: &ProbeResult,
+    ops: &mut ClaimOps,
+    out: &mut Output,
+) {
+    match cause {
+        ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
+            if let Some(subject) = subject {
+                result.propose(cx, resource, subject, out);
+            }
+        }
+        ReprobeCause::StopFailed(key, _) => {
+            let Some(claim) = cx.own_claim(key) else { return };
+            if !ops.is_free(key) {
+                return;
+            }
+            if claim.phase != Phase::Stopping {
+                out.propose_for_claim(key, cx.advance_command(key, claim.epoch, Phase::Stopping));
+            } else if !out.proposals.is_claim_pending(key) {
+                ops.release(cx, key, claim, out);
+            }
+        }
+    }
+}
+
+/// The entry of the last reading, if it says that the resource could start on this node and does not run here.
+fn standby_reading_index(cx: &Context, resource: &ResourceId) -> Option<LogIndex> {
+    let probe = cx.state.probes.get(&ProbeKey { resource: resource.clone(), node: cx.node().clone() })?;
+    if probe.reading != MonitorResult::Stopped
+        || !cx.state.is_probed(resource, cx.node())
+        || cx.is_claimed_here(resource)
+    {
+        return None;
+    }
+    Some(probe.at)
 }

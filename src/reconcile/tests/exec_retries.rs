@@ -1,6 +1,7 @@
 //! Operations that cannot be run, and causes that keep a service down. The tests use a real node and a real state over
 //! several steps.
 
+use crate::problems::Problem;
 use crate::*;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, LogIndex, MonitorResult, OnFail, OpName, Role};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
@@ -165,9 +166,13 @@ fn monitor_that_cannot_be_run_is_never_a_failure() {
     fixture.advance(Duration::from_secs(300), agent_cannot_run);
     assert!(fixture.claim().is_some_and(|claim| claim.phase == Phase::Running && claim.failure.is_none()));
     assert_eq!(fixture.state.index, index, "and costs no entry");
-    assert!(!fixture.node.exec_problems().is_empty(), "but is told");
+    assert!(has_agent_problem(&fixture.node), "but the status shows it");
     fixture.advance(Duration::from_secs(3), agent_succeeds);
-    assert!(fixture.node.exec_problems().is_empty());
+    assert!(!has_agent_problem(&fixture.node));
+}
+
+fn has_agent_problem(node: &Node) -> bool {
+    node.problems().iter().any(|problem| matches!(problem, Problem::AgentNotRun { .. }))
 }
 
 #[test]

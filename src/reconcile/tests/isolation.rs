@@ -90,7 +90,7 @@ impl IsolationFixture {
     fn advance(&mut self, ms: u64) {
         for _ in 0..ms / 100 {
             self.now += Duration::from_millis(100);
-            let sent = self.node.contacts.last_sent_seq + 1;
+            let sent = self.node.context().contacts.last_sent_seq + 1;
             let contact = |node: &str| {
                 let boot = BootId::new(format!("boot-{node}"));
                 let (age, others) = (Duration::ZERO, Default::default());

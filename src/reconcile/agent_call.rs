@@ -1,0 +1,178 @@
+//! Builds the request for one run of an agent, from the definition of the instance and the newest state.
+
+use crate::OpId;
+use crate::context::Context;
+use crate::file_sets::files_for_action;
+use crate::output::Output;
+use hafen_model::{
+    ActionKind, AgentRequest, DeepMonitor, Epoch, InstanceDefinition, MonitorDepths, NodeId, NotifyData, OpName,
+    OperationSettings, Role,
+};
+use hafen_state::{Claim, ClaimKey, NoticeStage, State};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The last line of an agent's output is cut to this many characters in the log.
+const MAX_OUTPUT_CHARS: usize = 200;
+
+/// One action of an agent on one instance.
+pub(crate) struct AgentCall<'a> {
+    pub key: &'a ClaimKey,
+    pub kind: ActionKind,
+    pub definition: &'a Arc<InstanceDefinition>,
+    /// The epoch of the claim. None: a probe without a claim.
+    pub epoch: Option<Epoch>,
+    pub role: Role,
+    /// For a `notify`: what the instance is notified of.
+    pub notice_round: Option<NoticeRound>,
+    /// For a monitor: whether it is the deep one.
+    pub is_deep: bool,
+}
+
+/// One stage of a notice. An instance is notified once for each.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct NoticeRound {
+    pub notice: Epoch,
+    pub stage: NoticeStage,
+}
+
+/// How often an action is repeated, how long it may take, and how deeply a monitor checks.
+struct ActionSettings {
+    interval: Duration,
+    timeout: Duration,
+    depth: Option<u32>,
+}
+
+impl<'a> AgentCall<'a> {
+    /// A probe without a claim.
+    pub fn probe(key: &'a ClaimKey, definition: &'a Arc<InstanceDefinition>) -> Self {
+        Self {
+            key,
+            kind: ActionKind::Probe,
+            definition,
+            epoch: None,
+            role: Role::Started,
+            notice_round: None,
+            is_deep: false,
+        }
+    }
+
+    /// An action with the epoch and the role of a claim.
+    pub fn under_claim(
+        key: &'a ClaimKey,
+        claim: &Claim,
+        kind: ActionKind,
+        definition: &'a Arc<InstanceDefinition>,
+    ) -> Self {
+        Self { kind, epoch: Some(claim.epoch), role: claim.role, ..Self::probe(key, definition) }
+    }
+
+    /// Runs the agent and returns the number of the operation.
+    pub fn run(&self, cx: &Context, out: &mut Output) -> OpId {
+        let settings = self.settings(&cx.state);
+        let files = files_for_action(cx, self.key, self.kind, self.definition);
+        out.run_agent(AgentRequest {
+            kind: self.kind,
+            instance: self.key.instance.clone(),
+            definition: Arc::clone(self.definition),
+            epoch: self.epoch,
+            node: cx.node().clone(),
+            timeout: settings.timeout,
+            interval: settings.interval,
+            depth: settings.depth,
+            peer: self.migration_peer(&cx.state),
+            notice: self.notify_data(&cx.state),
+            // In OCF 1.1, `reload` makes the service read its files again.
+            legacy_reload: files.is_some() || self.reloads_by_ocf_1_0(&cx.state),
+            files,
+        })
+    }
+
+    pub fn timeout(&self, state: &State) -> Duration {
+        self.settings(state).timeout
+    }
+
+    fn settings(&self, state: &State) -> ActionSettings {
+        let operation = match OpName::for_action(self.kind, self.role) {
+            OpName::Monitor | OpName::MonitorPromoted => monitor_for_role(self.definition, self.role),
+            name => self.definition.resource.operations.get(&name),
+        };
+        let timeout = operation.map_or(OperationSettings::DEFAULT_TIMEOUT, |operation| operation.timeout);
+        if self.kind != ActionKind::Monitor {
+            return ActionSettings { interval: Duration::ZERO, timeout, depth: None };
+        }
+        let depths = monitor_depths(state, self.key);
+        if self.is_deep
+            && let Some(DeepMonitor { interval, timeout, depth }) = depths.deep
+        {
+            return ActionSettings { interval, timeout, depth: Some(depth) };
+        }
+        let depth = match promoted_monitor(self.definition, self.role) {
+            Some(_) => depths.monitor_promoted,
+            None => depths.monitor,
+        };
+        ActionSettings { interval: operation.map_or(Duration::ZERO, |operation| operation.interval), timeout, depth }
+    }
+
+    /// The node at the other end of a migration.
+    fn migration_peer(&self, state: &State) -> Option<NodeId> {
+        let (source, target) = state.active_migration(&self.key.instance)?;
+        match self.kind {
+            ActionKind::MigrateTo => Some(target.node.clone()),
+            ActionKind::MigrateFrom => Some(source.node.clone()),
+            ActionKind::Probe
+            | ActionKind::Monitor
+            | ActionKind::Start
+            | ActionKind::Stop
+            | ActionKind::Promote
+            | ActionKind::Demote
+            | ActionKind::Notify
+            | ActionKind::Reload => None,
+        }
+    }
+
+    /// The lists of a clone's instances for the agent. They come from the notice that it is notified of, or from the
+    /// notice that announced its own action.
+    fn notify_data(&self, state: &State) -> Option<Arc<NotifyData>> {
+        let notice_id = match self.notice_round {
+            Some(round) => round.notice,
+            None => state.notice_of(self.kind, self.key)?.0,
+        };
+        let notice = state.notices.get(&notice_id)?;
+        let moment = self.notice_round.and_then(|round| round.stage.moment());
+        let announced_action = moment.map(|moment| (moment, notice.operation));
+        Some(Arc::new(NotifyData { announced_action, instances: notice.copies.clone() }))
+    }
+
+    /// Whether this agent applies changed parameters with the action of OCF 1.0 (`reload`), and not with that of OCF
+    /// 1.1 (`reload-agent`).
+    fn reloads_by_ocf_1_0(&self, state: &State) -> bool {
+        let Some(spec) = state.spec() else { return false };
+        let Some(traits) = spec.agents.get(&self.definition.resource.agent) else { return false };
+        traits.reload.as_ref().is_some_and(|reload| reload.legacy)
+    }
+}
+
+/// The monitor for a role. Promoted instances may have one of their own.
+pub(crate) fn monitor_for_role(definition: &InstanceDefinition, role: Role) -> Option<&OperationSettings> {
+    promoted_monitor(definition, role).or_else(|| definition.resource.operations.get(&OpName::Monitor))
+}
+
+/// The monitor that only promoted instances have.
+fn promoted_monitor(definition: &InstanceDefinition, role: Role) -> Option<&OperationSettings> {
+    if role != Role::Promoted {
+        return None;
+    }
+    definition.resource.operations.get(&OpName::MonitorPromoted)
+}
+
+/// The depths that the target sets for the monitors of an instance.
+pub(crate) fn monitor_depths(state: &State, key: &ClaimKey) -> MonitorDepths {
+    state.spec().and_then(|spec| spec.depths.get(&key.instance.resource)).copied().unwrap_or_default()
+}
+
+/// The last line of an agent's output that is not empty, shortened for the log.
+pub(crate) fn last_line(output: &str) -> String {
+    let line = output.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
+    line.trim().chars().take(MAX_OUTPUT_CHARS).collect()
+}

@@ -1,0 +1,223 @@
+//! What a node knows during one step. Every part of the node reads it, and only [`crate::Node`] writes it.
+
+use crate::joins::JoinTracker;
+use crate::{ContactSnapshot, MAX_POLL_INTERVAL, ReconcilerConfig};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{Epoch, FailureDetection, Incarnation, InstanceId, NodeId, ResourceId};
+use hafen_plan::Graph;
+use hafen_state::port::Leadership;
+use hafen_state::{Claim, ClaimKey, Command, Membership, NodeState, Phase, SEEN_INDEX_LEVEL, State};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// If the daemon's loop stalled for longer than this, it has missed heartbeats. Then it listens for a while before it
+/// suspects other nodes. The time is [`MAX_POLL_INTERVAL`] plus the delay that is normal on a busy machine.
+const STALL_THRESHOLD: Duration = Duration::from_millis(MAX_POLL_INTERVAL.as_millis() as u64 + 400);
+/// How long a new leader waits for a boot that it has never heard, if no `Cluster` document sets `joinGrace`.
+const DEFAULT_JOIN_GRACE: Duration = Duration::from_secs(120);
+
+/// The facts from which all decisions are made.
+#[derive(Clone)]
+pub(crate) struct Context {
+    pub config: ReconcilerConfig,
+    /// The newest committed state.
+    pub state: Arc<State>,
+    /// The steps that are left to do in that state.
+    pub graph: Arc<Graph>,
+    pub leadership: Leadership,
+    pub contacts: ContactSnapshot,
+    pub joins: JoinTracker,
+    /// Monotonic time.
+    pub now: Duration,
+    pub wall_ms: u64,
+    /// When this daemon started.
+    pub started_at: Duration,
+    /// Until this time the node suspects nobody, because its daemon stalled and missed heartbeats.
+    pub stall_grace_until: Duration,
+    /// Set when this daemon stalled: the number of a heartbeat that it sends afterwards. A node that echoes this number
+    /// has answered after the stall.
+    pub seq_after_stall: Option<u64>,
+    /// When the list of voters last changed.
+    pub voters_since: Duration,
+    /// Since when a majority of the voters is not heard, or the lease runs low. None: there is a quorum.
+    pub isolated_since: Option<Duration>,
+    /// When this node was asked to leave the cluster.
+    pub leaving_since: Option<Duration>,
+    /// The generation that `hafen recover` has begun on this node. 0: it has begun none.
+    pub recovery_generation: u64,
+}
+
+impl Context {
+    pub fn new(config: ReconcilerConfig, now: Duration) -> Self {
+        Self {
+            config,
+            state: Arc::default(),
+            graph: Arc::default(),
+            leadership: Leadership::default(),
+            contacts: ContactSnapshot::default(),
+            joins: JoinTracker::default(),
+            now,
+            wall_ms: 0,
+            started_at: now,
+            stall_grace_until: now,
+            seq_after_stall: None,
+            voters_since: now,
+            isolated_since: None,
+            leaving_since: None,
+            recovery_generation: 0,
+        }
+    }
+
+    /// Sets the time of a new step, and detects whether the daemon stalled since the last one.
+    pub fn advance_time(&mut self, now: Duration, wall_ms: u64) {
+        if now.saturating_sub(self.now) > STALL_THRESHOLD {
+            self.stall_grace_until = now + self.suspect_after();
+            self.seq_after_stall = Some(self.contacts.future_seq());
+        }
+        self.now = self.now.max(now);
+        self.wall_ms = wall_ms;
+    }
+
+    pub fn set_leadership(&mut self, leadership: Leadership) {
+        if leadership.voters != self.leadership.voters {
+            self.voters_since = self.now;
+        }
+        self.leadership = leadership;
+    }
+
+    /// The name of this node.
+    pub fn node(&self) -> &NodeId {
+        &self.config.node
+    }
+
+    /// The boot and the daemon of this node.
+    pub fn incarnation(&self) -> &Incarnation {
+        &self.config.incarnation
+    }
+
+    /// What the state says about this node. It may be about an earlier boot.
+    pub fn own_node(&self) -> Option<&NodeState> {
+        self.state.nodes.get(self.node())
+    }
+
+    /// The time from `since` until now.
+    pub fn elapsed(&self, since: Duration) -> Duration {
+        self.now.saturating_sub(since)
+    }
+
+    pub fn detection(&self) -> FailureDetection {
+        self.state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection)
+    }
+
+    pub fn suspect_after(&self) -> Duration {
+        self.detection().suspect_after
+    }
+
+    pub fn join_grace(&self) -> Duration {
+        self.state.spec().map_or(DEFAULT_JOIN_GRACE, |spec| spec.cluster.join_grace)
+    }
+
+    /// Whether the `Join` of this incarnation is applied.
+    pub fn has_joined(&self) -> bool {
+        let Some(node) = self.own_node() else { return false };
+        node.incarnation == *self.incarnation()
+            && !node.fenced_boots.contains(&self.incarnation().boot)
+            && node.membership != Membership::Left
+    }
+
+    /// Whether the cluster has proven this boot off.
+    pub fn is_boot_fenced(&self) -> bool {
+        self.is_boot_fenced_in(&self.state)
+    }
+
+    /// Whether this boot is proven off in the given state.
+    pub fn is_boot_fenced_in(&self, state: &State) -> bool {
+        if planted(Planted::OldBootAccepted) {
+            return false;
+        }
+        state.nodes.get(self.node()).is_some_and(|node| node.has_boot_ended(&self.incarnation().boot))
+    }
+
+    /// Whether this node is without a quorum.
+    pub fn is_isolated(&self) -> bool {
+        self.isolated_since.is_some()
+    }
+
+    pub fn is_leaving(&self) -> bool {
+        self.leaving_since.is_some()
+    }
+
+    /// Whether this daemon has just stalled, so that the silence of other nodes proves nothing.
+    pub fn is_in_stall_grace(&self) -> bool {
+        self.now < self.stall_grace_until
+    }
+
+    /// Whether `hafen recover` has left this node with a log that may be old, and the state does not know that yet.
+    pub fn is_recovering(&self) -> bool {
+        self.state.generation < self.recovery_generation
+    }
+
+    /// Whether the `LeaderStart` of this incarnation for the current term is applied.
+    pub fn has_started_leading(&self) -> bool {
+        let Some(leader) = &self.state.leader else { return false };
+        leader.incarnation == *self.incarnation() && leader.term == self.leadership.term
+    }
+
+    /// Whether a node is this one, or was heard within `suspectAfter`.
+    pub fn hears(&self, node: &NodeId) -> bool {
+        node == self.node() || self.contacts.hears(node, self.suspect_after())
+    }
+
+    /// How many voters are heard, including this node.
+    pub fn heard_voter_count(&self) -> usize {
+        self.leadership.voters.iter().filter(|voter| self.hears(voter)).count()
+    }
+
+    /// Whether this many voters are more than half of all voters.
+    pub fn is_majority(&self, voter_count: usize) -> bool {
+        voter_count > self.leadership.voters.len() / 2
+    }
+
+    /// The claims on this node, including those of earlier daemons and boots.
+    pub fn local_claims(&self) -> impl Iterator<Item = (&ClaimKey, &Claim)> {
+        self.state.claims_on(self.node())
+    }
+
+    /// Whether an instance of this resource has a claim on this node.
+    pub fn is_claimed_here(&self, resource: &ResourceId) -> bool {
+        self.state.claims_of(resource).any(|(key, _)| &key.node == self.node())
+    }
+
+    /// The claim on this key, if this incarnation has it.
+    pub fn own_claim(&self, key: &ClaimKey) -> Option<&Claim> {
+        let claim = self.state.claims.get(key)?;
+        let is_same_boot = claim.incarnation.boot == self.incarnation().boot;
+        if claim.incarnation == *self.incarnation() || (is_same_boot && planted(Planted::ActsBeforeJoin)) {
+            return Some(claim);
+        }
+        None
+    }
+
+    /// The claim on this key, if this incarnation has it and it has this epoch.
+    pub fn own_claim_with_epoch(&self, key: &ClaimKey, epoch: Epoch) -> Option<&Claim> {
+        self.own_claim(key).filter(|claim| claim.epoch == epoch)
+    }
+
+    /// The key under which a resource without a claim is probed here. A clone is probed as its first instance.
+    pub fn probe_key(&self, resource: &ResourceId) -> ClaimKey {
+        let is_cloned = self.state.spec().is_some_and(|spec| spec.clone_of(resource).is_some());
+        let number = if is_cloned { Some(0) } else { None };
+        ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: self.node().clone() }
+    }
+
+    /// The command that moves a claim of this node to another phase, decided from the newest state.
+    pub fn advance_command(&self, key: &ClaimKey, epoch: Epoch, to: Phase) -> Command {
+        let key = key.clone();
+        let incarnation = self.incarnation().clone();
+        if self.state.feature_level >= SEEN_INDEX_LEVEL {
+            Command::AdvanceSeen { key, epoch, incarnation, seen_index: self.state.index, to }
+        } else {
+            Command::Advance { key, epoch, incarnation, to }
+        }
+    }
+}

@@ -1,0 +1,147 @@
+//! Carries out the fencing attempts that name this node as their executor, and switches fenced nodes on again.
+//!
+//! Each attempt is carried out once. Its result is proposed until the log has answered.
+
+use crate::Effect;
+use crate::context::Context;
+use crate::output::Output;
+use crate::proposals::ProposalTag;
+use hafen_model::{AttemptId, DeviceId, FencingDevice};
+use hafen_state::{Command, FenceAttempt, FenceOutcome, Membership, SwitchOnState};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The time-out for switching a fenced node on again, per device.
+const SWITCH_ON_TIMEOUT: Duration = Duration::from_secs(60);
+/// The work of an attempt ends this long before its deadline, so that there is time to commit the result.
+const RESULT_MARGIN: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct FenceExecutor {
+    executions: BTreeMap<AttemptId, Execution>,
+}
+
+#[derive(Debug, Clone)]
+enum Execution {
+    Fencing,
+    Fenced { outcome: FenceOutcome, is_proposed: bool },
+    SwitchingOn,
+    SwitchedOn { error: Option<String>, is_proposed: bool },
+}
+
+impl FenceExecutor {
+    pub fn on_fence_finished(&mut self, attempt: AttemptId, outcome: FenceOutcome) {
+        self.executions.insert(attempt, Execution::Fenced { outcome, is_proposed: false });
+    }
+
+    pub fn on_switched_on(&mut self, attempt: AttemptId, error: Option<String>) {
+        self.executions.insert(attempt, Execution::SwitchedOn { error, is_proposed: false });
+    }
+
+    /// The log has answered the report of a result, so this part of the attempt is over.
+    pub fn on_report_answered(&mut self, attempt: AttemptId) {
+        if let Some(Execution::Fenced { .. } | Execution::SwitchedOn { .. }) = self.executions.get(&attempt) {
+            self.executions.remove(&attempt);
+        }
+    }
+
+    /// The proposal of a result has failed, so it is proposed again.
+    pub fn on_report_failed(&mut self, attempt: AttemptId) {
+        if let Some(Execution::Fenced { is_proposed, .. } | Execution::SwitchedOn { is_proposed, .. }) =
+            self.executions.get_mut(&attempt)
+        {
+            *is_proposed = false;
+        }
+    }
+
+    /// Begins the work that the attempts ask of this node, and proposes the results of work that has ended.
+    pub fn run(&mut self, cx: &Context, out: &mut Output) {
+        for (&id, attempt) in &cx.state.attempts {
+            if attempt.outcome.is_none() && attempt.executor == *cx.incarnation() {
+                self.fence(cx, id, attempt, out);
+            } else if attempt.outcome.is_some() && must_switch_on(cx, attempt) {
+                self.switch_on(cx, id, attempt, out);
+            } else {
+                continue;
+            }
+            self.propose_result(cx, id, out);
+        }
+    }
+
+    /// Begins to fence, unless that has begun already.
+    fn fence(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
+        if self.executions.contains_key(&id) {
+            return;
+        }
+        let target = attempt.node.clone();
+        // If one of the level's devices is missing, the node cannot be proven off: a machine may have a second power
+        // supply.
+        if let Some(missing) = attempt.devices.iter().find(|name| find_device(cx, attempt, name).is_none()) {
+            self.on_fence_finished(id, FenceOutcome::Failed(format!("{missing} is no device of {target} any more")));
+            return;
+        }
+        let remaining = Duration::from_millis(attempt.deadline_ms.saturating_sub(cx.state.now_ms));
+        let timeout = remaining.saturating_sub(RESULT_MARGIN).max(RESULT_MARGIN);
+        self.executions.insert(id, Execution::Fencing);
+        out.emit(Effect::Fence { attempt: id, target, devices: existing_devices(cx, attempt), timeout });
+    }
+
+    /// Begins to switch the target on again, unless that has begun already.
+    fn switch_on(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
+        match self.executions.get(&id) {
+            // The log has the result of the fencing, so its report ends here. The answer to that report may have been
+            // lost together with the leader that was fenced.
+            None | Some(Execution::Fenced { .. }) => {}
+            Some(Execution::Fencing | Execution::SwitchingOn | Execution::SwitchedOn { .. }) => return,
+        }
+        self.executions.insert(id, Execution::SwitchingOn);
+        out.emit(Effect::SwitchOn {
+            attempt: id,
+            target: attempt.node.clone(),
+            devices: existing_devices(cx, attempt),
+            timeout: SWITCH_ON_TIMEOUT,
+        });
+    }
+
+    fn propose_result(&mut self, cx: &Context, attempt: AttemptId, out: &mut Output) {
+        let tag = ProposalTag::FenceAttempt(attempt);
+        let executor = cx.incarnation().clone();
+        match self.executions.get_mut(&attempt) {
+            Some(Execution::Fenced { outcome, is_proposed }) if !*is_proposed => {
+                *is_proposed =
+                    out.propose_once(tag, Command::FenceResult { attempt, executor, outcome: outcome.clone() });
+            }
+            Some(Execution::SwitchedOn { error, is_proposed }) if !*is_proposed => {
+                *is_proposed = out.propose_once(tag, Command::SwitchedOn { attempt, executor, error: error.clone() });
+            }
+            Some(_) | None => {}
+        }
+    }
+}
+
+/// Whether this node must switch the target of an attempt on again. The executor does it, or the leader if the executor
+/// is gone. It does no harm if both do it.
+fn must_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
+    if attempt.switch_on != SwitchOnState::Wanted {
+        return false;
+    }
+    if cx.state.nodes.get(&attempt.executor_node).is_some_and(|node| node.membership == Membership::Online) {
+        return attempt.executor_node == *cx.node();
+    }
+    cx.leadership.is_self && cx.state.leader.as_ref().is_some_and(|leader| leader.incarnation == *cx.incarnation())
+}
+
+/// The devices of an attempt, without those that git has removed in the meantime.
+fn existing_devices(cx: &Context, attempt: &FenceAttempt) -> Vec<(DeviceId, FencingDevice)> {
+    let mut devices = Vec::new();
+    for name in &attempt.devices {
+        if let Some(device) = find_device(cx, attempt, name) {
+            devices.push((name.clone(), device.clone()));
+        }
+    }
+    devices
+}
+
+fn find_device<'a>(cx: &'a Context, attempt: &FenceAttempt, name: &DeviceId) -> Option<&'a FencingDevice> {
+    cx.state.nodes.get(&attempt.node)?.document.as_ref()?.devices.get(name)
+}

@@ -1,0 +1,179 @@
+//! What a job on a file set depends on, and whether its result still counts.
+
+use crate::context::Context;
+use hafen_files::{FileJobResult, ServiceActivity};
+use hafen_model::{Digest, Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements};
+use hafen_plan::StepKind;
+use hafen_state::{Claim, FileReport, FileReportRecord, NodeFileReport, Phase, ProbeKey};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// What the result of a job depends on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct JobInputs {
+    /// The stamp of the set in the target. The default digest means that the set must be removed.
+    pub stamp: Digest,
+    /// What the service that reads the set is doing on this node.
+    pub activity: ServiceActivity,
+    /// The claim of that service.
+    claim: Option<ClaimVersion>,
+    /// Whether the service on some node has refused the files with this stamp. Only set while the service is idle here.
+    pub is_refused_somewhere: bool,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct ClaimVersion {
+    epoch: Epoch,
+    changed_at: LogIndex,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct StartedJob {
+    pub inputs: JobInputs,
+    pub state_index: LogIndex,
+    pub started_at: Duration,
+    /// Where the services ran when the job began. After it has ended: when they were last compared.
+    pub placements: Arc<ServicePlacements>,
+    /// The claims on this node when the job began.
+    pub claim_epochs: BTreeMap<ResourceId, Epoch>,
+}
+
+#[derive(Debug, Clone)]
+pub(super) struct FinishedJob {
+    pub started: StartedJob,
+    pub result: FileJobResult,
+    pub next_check_at: Duration,
+    /// When a service that the files name first moved after the job.
+    pub moved_at: Option<Duration>,
+}
+
+impl JobInputs {
+    /// The inputs of a job that would begin now. None: the set must be left alone.
+    pub fn current(cx: &Context, id: &FileSetId) -> Option<Self> {
+        let spec = cx.state.spec()?;
+        if cx.is_isolated() || cx.state.are_files_unmanaged(spec, id, cx.node()) {
+            return None;
+        }
+        let claim = cx.state.claim_using_files(id, cx.node()).map(|(_, claim)| claim);
+        let set = spec.files.sets.get(id);
+        // None: the target does not want the set on this node.
+        let stamp = set.filter(|set| set.eligible_nodes.contains_key(cx.node())).map(|set| set.stamp);
+        if stamp.is_none() && claim.is_some() {
+            // The service needs its files for its stop.
+            return None;
+        }
+        let activity = if set.is_some_and(|set| is_about_to_stop(cx, id, set)) {
+            ServiceActivity::Busy
+        } else if let Some(claim) = claim {
+            claim_activity(claim)
+        } else if stamp.is_some() && awaits_probe(cx, id) {
+            ServiceActivity::Unknown
+        } else {
+            ServiceActivity::Idle
+        };
+        Some(Self {
+            stamp: stamp.unwrap_or_default(),
+            activity,
+            claim: claim.map(|claim| ClaimVersion { epoch: claim.epoch, changed_at: claim.changed_at }),
+            is_refused_somewhere: activity == ServiceActivity::Idle
+                && stamp.is_some_and(|stamp| is_refused_somewhere(cx, id, stamp)),
+        })
+    }
+}
+
+impl FinishedJob {
+    /// Whether the result of this job, which had the current stamp, still counts. `record` is this node's agreed report.
+    pub fn is_valid(&self, cx: &Context, current: &JobInputs, record: Option<&FileReportRecord>) -> bool {
+        if self.has_awaited_claim_ended(cx) {
+            return false;
+        }
+        // While the service is busy, another job could do no more than this one did.
+        if current.activity == ServiceActivity::Busy {
+            return true;
+        }
+        self.started.inputs == *current && record.is_none_or(|record| record.since <= self.started.state_index)
+    }
+
+    /// The report of this job, unless the state already has it.
+    pub fn changed_report(
+        &self,
+        cx: &Context,
+        id: &FileSetId,
+        record: Option<&FileReportRecord>,
+    ) -> Option<NodeFileReport> {
+        let report = FileReport {
+            stamp: self.started.inputs.stamp,
+            epoch: self.started.inputs.claim.map(|claim| claim.epoch),
+            status: self.result.status.clone(),
+            note: self.result.note.clone(),
+        };
+        if record.is_some_and(|record| record.invalidated_by.is_none() && record.report == report) {
+            return None;
+        }
+        Some(NodeFileReport {
+            set: id.clone(),
+            node: cx.node().clone(),
+            incarnation: cx.incarnation().clone(),
+            began: self.started.state_index,
+            report,
+        })
+    }
+
+    /// Whether this job left files in place for a claim that has ended since.
+    pub fn has_awaited_claim_ended(&self, cx: &Context) -> bool {
+        let Some(service) = &self.result.awaits_stop_of else { return false };
+        let epoch = cx.state.claim_on(service, cx.node()).map(|claim| claim.epoch);
+        epoch != self.started.claim_epochs.get(service).copied()
+    }
+
+    /// Whether a service that the templates name has another placement now.
+    pub fn has_dependency_moved(&self, placements: &ServicePlacements) -> bool {
+        let previous = &self.started.placements;
+        self.result.placement_dependencies.iter().any(|service| previous.get(service) != placements.get(service))
+    }
+
+    /// Whether the installed files are known not to be the wanted ones yet.
+    pub fn is_outdated(&self) -> bool {
+        let awaits_first_files = !self.result.has_files && matches!(self.result.status, FileStatus::Waiting(_));
+        self.moved_at.is_some() || self.result.awaits_stop_of.is_some() || awaits_first_files
+    }
+}
+
+fn claim_activity(claim: &Claim) -> ServiceActivity {
+    if claim.phase == Phase::Running && claim.failure.is_none() {
+        ServiceActivity::Runs(claim.role)
+    } else {
+        ServiceActivity::Busy
+    }
+}
+
+/// Whether a set belongs to a resource that this boot has not probed yet.
+fn awaits_probe(cx: &Context, id: &FileSetId) -> bool {
+    let Some(resource) = id.resource() else { return false };
+    let key = ProbeKey { resource: resource.clone(), node: cx.node().clone() };
+    cx.state.probes.get(&key).is_none_or(|probe| probe.incarnation.boot != cx.incarnation().boot)
+}
+
+/// Whether the service that reads a set must stop here, and a job would change the set in place before that.
+fn is_about_to_stop(cx: &Context, id: &FileSetId, set: &FileSet) -> bool {
+    let service = match id.resource() {
+        Some(resource) if set.on_change == OnChange::Ignore => Some(resource),
+        Some(_) => None,
+        None => set.service.as_ref(),
+    };
+    let Some(service) = service else { return false };
+    if !cx.is_claimed_here(service) {
+        return false;
+    }
+    cx.graph.steps().any(|step| {
+        step.kind == StepKind::Stop && step.key.node == *cx.node() && step.key.instance.resource == *service
+    })
+}
+
+fn is_refused_somewhere(cx: &Context, id: &FileSetId, stamp: Digest) -> bool {
+    let Some(records) = cx.state.file_reports.get(id) else { return false };
+    records
+        .values()
+        .any(|record| record.report.stamp == stamp && matches!(record.report.status, FileStatus::Refused(_)))
+}

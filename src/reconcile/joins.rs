@@ -1,0 +1,53 @@
+//! When this daemon saw each node join. A join shows that the node is alive, even before its first heartbeat arrives.
+
+use hafen_model::{LogIndex, NodeId};
+use hafen_state::State;
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct JoinTracker {
+    last_joins: BTreeMap<NodeId, ObservedJoin>,
+}
+
+#[derive(Debug, Clone)]
+struct ObservedJoin {
+    log_index: LogIndex,
+    observed_at: Duration,
+    /// The number of a heartbeat sent after the join. Only a boot that lived after the join can echo it. None: the next
+    /// snapshot of the heartbeats sets it.
+    nonce: Option<u64>,
+}
+
+impl JoinTracker {
+    /// Records the joins that are new in this state.
+    pub fn record_joins(&mut self, state: &State, now: Duration) {
+        // Nodes that a new daemon finds in its first state may have joined long ago.
+        let observed_at = if self.last_joins.is_empty() { Duration::ZERO } else { now };
+        self.last_joins.retain(|name, _| state.nodes.contains_key(name));
+        for (name, node) in &state.nodes {
+            if self.last_joins.get(name).is_none_or(|join| join.log_index != node.joined_at) {
+                let join = ObservedJoin { log_index: node.joined_at, observed_at, nonce: None };
+                self.last_joins.insert(name.clone(), join);
+            }
+        }
+    }
+
+    /// Gives every new join the number of the next heartbeat as its nonce.
+    pub fn assign_nonces(&mut self, next_seq: u64) {
+        for join in self.last_joins.values_mut() {
+            join.nonce.get_or_insert(next_seq);
+        }
+    }
+
+    /// How long ago this daemon saw the last `Join` of a node, by a new boot or a restarted daemon.
+    pub fn time_since_join(&self, name: &NodeId, now: Duration) -> Duration {
+        self.last_joins.get(name).map_or(Duration::MAX, |join| now.saturating_sub(join.observed_at))
+    }
+
+    /// The heartbeat number that a boot must echo to prove that it was alive after the node's last join. None: not
+    /// known yet.
+    pub fn nonce(&self, name: &NodeId) -> Option<u64> {
+        self.last_joins.get(name)?.nonce
+    }
+}

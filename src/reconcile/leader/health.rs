@@ -1,0 +1,80 @@
+//! Whether the cluster is healthy with its target. Trials and the statuses for a forge use the same rules.
+//!
+//! The cluster is healthy if the plan would change nothing. Some problems are not the fault of a commit and do not
+//! count: unmanaged resources, instances that wait until a lost node is proven off, what an operator stopped, and
+//! resources that did not run before the commit either.
+
+use crate::context::Context;
+use hafen_model::{InstanceId, Reason, ResourceId};
+use hafen_plan::{self as plan, Verdict};
+use std::collections::BTreeMap;
+
+/// What the last plan says about the cluster.
+pub(super) struct Health<'a> {
+    /// The verdicts about instances that do not run as they should.
+    pub plan_verdicts: &'a BTreeMap<InstanceId, Verdict>,
+    /// Whether the plan changes nothing about where services run.
+    pub is_plan_idle: bool,
+}
+
+impl Health<'_> {
+    /// Why the cluster is not healthy, in one line. None: it is healthy.
+    pub fn first_problem(&self, cx: &Context) -> Option<String> {
+        if let Some((instance, problem)) = self.instance_problems(cx).first() {
+            return Some(format!("{instance}: {problem}"));
+        }
+        if let Some(files) = cx.state.unsettled_files().iter().find(|files| files.is_behind()) {
+            return Some(files.to_string());
+        }
+        if !self.is_plan_idle {
+            return Some("something is still to move".to_owned());
+        }
+        None
+    }
+
+    /// One problem for each resource or file set that has any.
+    pub fn problems_by_resource(&self, cx: &Context) -> BTreeMap<ResourceId, String> {
+        let mut problems = BTreeMap::new();
+        for (instance, problem) in self.instance_problems(cx) {
+            problems.insert(instance.resource, problem);
+        }
+        for files in cx.state.unsettled_files() {
+            if files.is_behind() {
+                problems.insert(ResourceId::from(files.file_set.name()), files.to_string());
+            }
+        }
+        problems
+    }
+
+    /// The problems of instances, without those that an operator caused by stopping something.
+    fn instance_problems(&self, cx: &Context) -> Vec<(InstanceId, String)> {
+        let state = &cx.state;
+        let operator_stops =
+            state.spec().map(|spec| plan::operator_stops(spec, state, self.plan_verdicts)).unwrap_or_default();
+        let mut problems = Vec::new();
+        for (instance, verdict) in self.plan_verdicts.iter().chain(cx.graph.verdicts()) {
+            if operator_stops.stop_of(instance, verdict).is_none()
+                && let Some(problem) = verdict_problem(verdict)
+            {
+                problems.push((instance.clone(), problem));
+            }
+        }
+        problems
+    }
+}
+
+/// The problem of an instance, if it may be the fault of a commit.
+fn verdict_problem(verdict: &Verdict) -> Option<String> {
+    match verdict {
+        Verdict::Keep => None,
+        Verdict::Act => Some("something is still to be done".into()),
+        Verdict::Wait(reason) | Verdict::Blocked(reason) => match reason {
+            Reason::Unmanaged
+            | Reason::NodeLost { .. }
+            | Reason::Fencing { .. }
+            | Reason::FencingFailed { .. }
+            | Reason::NotProvenOff { .. } => None,
+            reason => Some(reason.to_string()),
+        },
+    }
+}

@@ -1,0 +1,71 @@
+//! The leader's commands about the list of nodes: it forgets removed nodes, condemns boots whose disks went back in
+//! time, and raises the feature level.
+
+use crate::context::Context;
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{BootId, NodeId};
+use hafen_state::{Command, FEATURE_LEVEL, Membership, SECTIONS_LEVEL, State};
+use std::collections::BTreeMap;
+
+/// The boots of other nodes that have reported that their disks went back in time.
+#[derive(Debug, Clone, Default)]
+pub(super) struct RevertedBoots {
+    boots: BTreeMap<NodeId, RevertedBoot>,
+}
+
+#[derive(Debug, Clone)]
+struct RevertedBoot {
+    boot: BootId,
+    /// The reason that the node gave.
+    reason: String,
+}
+
+impl RevertedBoots {
+    pub fn record(&mut self, node: NodeId, boot: BootId, reason: String) {
+        self.boots.insert(node, RevertedBoot { boot, reason });
+    }
+
+    /// Condemns these boots. The cluster then ignores what they have reported, and fences them.
+    pub fn condemn_commands(&self, cx: &Context) -> Vec<Command> {
+        let mut commands = Vec::new();
+        if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OldReadingsCount) {
+            return commands;
+        }
+        for (name, RevertedBoot { boot, reason }) in &self.boots {
+            let Some(node) = cx.state.nodes.get(name) else { continue };
+            let is_condemned = cx.state.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot);
+            if node.incarnation.boot == *boot && !node.fenced_boots.contains(boot) && !is_condemned {
+                commands.push(Command::Condemn {
+                    leader: cx.incarnation().clone(),
+                    node: name.clone(),
+                    boot: boot.clone(),
+                    reason: reason.clone(),
+                });
+            }
+        }
+        commands
+    }
+}
+
+/// Forgets nodes that are no longer in git and hold no claims.
+pub(super) fn drop_commands(state: &State) -> Vec<Command> {
+    let mut commands = Vec::new();
+    for (name, node) in &state.nodes {
+        let was_removed = !node.listed && node.document.is_some();
+        if was_removed
+            && matches!(node.membership, Membership::Left | Membership::Fenced)
+            && state.claims_on(name).next().is_none()
+            && state.open_attempt(name).is_none()
+        {
+            commands.push(Command::Drop { node: name.clone() });
+        }
+    }
+    commands
+}
+
+/// Raises the feature level as soon as the versions of all nodes support a higher one.
+pub(super) fn raise_level_command(state: &State) -> Option<Command> {
+    let supported_level = state.nodes.values().map(|node| node.feature_level).min()?;
+    let level = supported_level.min(FEATURE_LEVEL);
+    if level > state.feature_level { Some(Command::RaiseLevel { level }) } else { None }
+}

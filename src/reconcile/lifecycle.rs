@@ -1,0 +1,200 @@
+//! How a daemon joins the cluster, leaves it, and exits for a restart.
+
+use crate::Effect;
+use crate::context::Context;
+use crate::ops::ClaimOps;
+use crate::output::Output;
+use crate::problems::Problem;
+use crate::proposals::ProposalTag;
+use hafen_model::BootId;
+use hafen_plan::StepKind;
+use hafen_state::{Command, OverrideKind, OverrideScope, Refusal};
+use std::time::Duration;
+
+/// How long a refused join is normal: after a fast reboot, the old boot still counts for a moment. If it lasts longer,
+/// an operator must act.
+const REFUSED_JOIN_GRACE: Duration = Duration::from_secs(10);
+/// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
+const ISOLATED_LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
+/// A node that is leaving with a quorum exits when it has done nothing for this time. The claims that are left are
+/// stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
+const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
+/// How long a leader that is leaving may stay after it has released all claims, until its services run elsewhere. An
+/// election in the middle of a move would prolong that move.
+const MAX_LEADER_LINGER: Duration = Duration::from_secs(5);
+/// How long a daemon that restarts waits until the cluster knows about the restart.
+const RESTART_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a daemon that restarts waits until its operations have ended.
+const RESTART_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Lifecycle {
+    refused_join: Option<RefusedJoin>,
+    /// When an operation under a claim was last under way. Only updated while the node is leaving.
+    last_busy_at: Duration,
+    /// Since when a leaving node has had no claims.
+    drained_since: Option<Duration>,
+    restart: Option<Restart>,
+    has_exited: bool,
+}
+
+/// The log refuses the `Join` of this daemon, because another boot of the node still counts.
+#[derive(Debug, Clone)]
+struct RefusedJoin {
+    since: Duration,
+    other_boot: BootId,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Restart {
+    requested_at: Duration,
+    /// Whether the log has answered the announcement of the restart.
+    is_announced: bool,
+}
+
+impl Lifecycle {
+    pub fn has_exited(&self) -> bool {
+        self.has_exited
+    }
+
+    pub fn is_restarting(&self) -> bool {
+        self.restart.is_some()
+    }
+
+    /// Proposes the `Join` of this incarnation. A node that is asked to leave before it has joined exits at once.
+    pub fn join(&mut self, cx: &Context, out: &mut Output) {
+        if cx.is_leaving() {
+            if cx.local_claims().next().is_none() {
+                self.exit_clean(out);
+            } else {
+                self.exit_unclean(out);
+            }
+            return;
+        }
+        let command = Command::Join {
+            node: cx.node().clone(),
+            incarnation: cx.incarnation().clone(),
+            facts: cx.config.facts.clone(),
+        };
+        out.propose_once(ProposalTag::Join, command);
+    }
+
+    pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {
+        match answer {
+            Err(Refusal::OldBootCounts { boot, .. }) => {
+                let since = self.refused_join.as_ref().map_or(now, |refused| refused.since);
+                self.refused_join = Some(RefusedJoin { since, other_boot: boot.clone() });
+            }
+            Err(_) => {}
+            Ok(()) => self.refused_join = None,
+        }
+    }
+
+    /// The problem of a daemon whose join has been refused for longer than is normal.
+    pub fn join_problem(&self, cx: &Context) -> Option<Problem> {
+        let refused = self.refused_join.as_ref()?;
+        if cx.elapsed(refused.since) < REFUSED_JOIN_GRACE {
+            return None;
+        }
+        Some(Problem::JoinRefused { node: cx.node().clone(), other_boot: refused.other_boot.clone() })
+    }
+
+    /// Drains this node and proposes `Leave`, if it was asked to leave. Exits without `Leave` if that takes too long.
+    pub fn leave_if_requested(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+        let scope = OverrideScope::Node(cx.node().clone());
+        let shutdown = cx.state.overrides_of(&scope).find(|(_, entry)| matches!(entry.kind, OverrideKind::Shutdown));
+        let Some(leaving_since) = cx.leaving_since else {
+            // An earlier daemon of this node proposed this override, and it was committed after this daemon had joined.
+            if let Some((id, _)) = shutdown {
+                out.propose_once(ProposalTag::Shutdown, Command::ClearOverride { id, by: cx.node().to_string() });
+            }
+            return;
+        };
+        if shutdown.is_none() {
+            let command = Command::SetOverride {
+                scope: scope.clone(),
+                kind: OverrideKind::Shutdown,
+                by: cx.node().to_string(),
+                reason: "the node goes down".into(),
+                expires_ms: None,
+            };
+            out.propose_once(ProposalTag::Shutdown, command);
+        } else if cx.local_claims().next().is_none() && ops.is_idle() {
+            self.propose_leave(cx, out);
+        }
+        if !ops.is_idle() {
+            self.last_busy_at = cx.now;
+        } else if self.has_leave_timed_out(cx, leaving_since) {
+            self.exit_unclean(out);
+        }
+    }
+
+    fn propose_leave(&mut self, cx: &Context, out: &mut Output) {
+        let drained_since = *self.drained_since.get_or_insert(cx.now);
+        if is_needed_as_leader(cx) && cx.elapsed(drained_since) <= MAX_LEADER_LINGER {
+            return;
+        }
+        let command = Command::Leave { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
+        out.propose_once(ProposalTag::Leave, command);
+    }
+
+    fn has_leave_timed_out(&self, cx: &Context, leaving_since: Duration) -> bool {
+        if let Some(isolated_since) = cx.isolated_since
+            && cx.elapsed(isolated_since.max(leaving_since)) > ISOLATED_LEAVE_TIMEOUT
+        {
+            return true;
+        }
+        cx.elapsed(self.last_busy_at.max(leaving_since)) > STUCK_LEAVE_TIMEOUT
+    }
+
+    pub fn request_restart(&mut self, now: Duration) {
+        self.restart.get_or_insert(Restart { requested_at: now, is_announced: false });
+    }
+
+    pub fn on_restart_answered(&mut self) {
+        if let Some(restart) = &mut self.restart {
+            restart.is_announced = true;
+        }
+    }
+
+    /// Announces a requested restart, then exits when the running operations have ended.
+    pub fn exit_for_restart(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
+        let Some(restart) = self.restart else { return };
+        let waited = cx.elapsed(restart.requested_at);
+        if !restart.is_announced && waited <= RESTART_ANNOUNCE_TIMEOUT && cx.has_joined() {
+            let command = Command::Restarting { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
+            out.propose_once(ProposalTag::Restart, command);
+        } else if ops.is_idle() || waited > RESTART_DRAIN_TIMEOUT {
+            self.exit_unclean(out);
+        }
+    }
+
+    /// Ends the daemon when nothing that belongs to the cluster runs here any more.
+    pub fn exit_clean(&mut self, out: &mut Output) {
+        self.has_exited = true;
+        out.emit(Effect::Exit { clean: true });
+    }
+
+    /// Ends the daemon although services may still run here.
+    pub fn exit_unclean(&mut self, out: &mut Output) {
+        self.has_exited = true;
+        out.emit(Effect::Exit { clean: false });
+    }
+}
+
+/// Whether this node leads while other nodes still have services to start, stop or move.
+fn is_needed_as_leader(cx: &Context) -> bool {
+    cx.leadership.is_self && cx.graph.steps().any(|step| step.key.node != *cx.node() && changes_services(&step.kind))
+}
+
+fn changes_services(kind: &StepKind) -> bool {
+    match kind {
+        StepKind::Start
+        | StepKind::Stop
+        | StepKind::Promote
+        | StepKind::Demote
+        | StepKind::MigrateTo
+        | StepKind::MigrateFrom => true,
+        StepKind::Probe | StepKind::Fence { .. } | StepKind::Reload | StepKind::Notify { .. } => false,
+    }
+}

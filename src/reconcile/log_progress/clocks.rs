@@ -1,0 +1,99 @@
+//! The wall clocks of the nodes, which their heartbeats carry.
+//!
+//! The cluster uses the time that the clocks of more than half of the voters have reached.
+
+use super::{LogProgressTracker, format_rough_duration, reached_by_majority};
+use crate::context::Context;
+use hafen_model::NodeId;
+use hafen_model::planted::{Planted, planted};
+use hafen_state::SECTIONS_LEVEL;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+/// A clock that differs by more than this is reported. Change windows are set in minutes, and synchronized clocks
+/// differ by milliseconds.
+const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
+pub(super) const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
+
+/// A clock that is far from the others.
+#[derive(Debug, Clone)]
+pub(crate) enum ClockSkew {
+    /// Only two clocks are known, so nothing says which of them is wrong.
+    Apart { nodes: [NodeId; 2], distance_ms: u64 },
+    /// The clock of this node is ahead of the median by this much. A negative value means that it is behind.
+    FromMedian { node: NodeId, skew_ms: i64 },
+}
+
+impl fmt::Display for ClockSkew {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Apart { nodes: [first, second], distance_ms } => {
+                write!(f, "the clocks of {first} and {second} are {} apart", format_rough_duration(*distance_ms))?;
+            }
+            Self::FromMedian { node, skew_ms } => {
+                let distance = format_rough_duration(skew_ms.unsigned_abs());
+                let direction = if *skew_ms < 0 { "behind" } else { "ahead of" };
+                write!(f, "the clock of {node} is {distance} {direction} those of the others")?;
+            }
+        }
+        write!(f, "; {TIMEDATECTL_HINT}")
+    }
+}
+
+impl LogProgressTracker {
+    /// The time that the clocks of more than half of the voters have reached, so that no single clock can move it.
+    /// None: too few clocks are known.
+    pub fn majority_wall_ms(&self, cx: &Context) -> Option<u64> {
+        // Nodes send their time only after all members can read it.
+        if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OneClockCounts) {
+            return Some(cx.wall_ms);
+        }
+        let clocks = self.wall_clocks(cx);
+        reached_by_majority(cx.leadership.voters.iter().map(|voter| clocks.get(voter).copied()))
+    }
+
+    /// The clocks that are far from the median of all clocks.
+    pub fn clock_skews(&self, cx: &Context) -> Vec<ClockSkew> {
+        let mut nodes = Vec::new();
+        let mut offsets_ms = Vec::new();
+        for (node, clock_ms) in self.wall_clocks(cx) {
+            nodes.push(node);
+            offsets_ms.push(i64::try_from(i128::from(clock_ms) - i128::from(cx.wall_ms)).unwrap_or(i64::MAX));
+        }
+        let median_ms = lower_median(&offsets_ms);
+        let mut skews = Vec::new();
+        for (&node, offset_ms) in nodes.iter().zip(offsets_ms) {
+            let distance_ms = offset_ms.abs_diff(median_ms);
+            if u128::from(distance_ms) <= MAX_CLOCK_SKEW.as_millis() {
+                continue;
+            }
+            if let [first, second] = nodes[..] {
+                skews.push(ClockSkew::Apart { nodes: [first.clone(), second.clone()], distance_ms });
+            } else {
+                skews.push(ClockSkew::FromMedian { node: node.clone(), skew_ms: offset_ms - median_ms });
+            }
+        }
+        skews
+    }
+
+    /// What the clock of each node shows now, including this node.
+    fn wall_clocks<'a>(&'a self, cx: &'a Context) -> BTreeMap<&'a NodeId, u64> {
+        let elapsed_ms = cx.elapsed(self.read_at).as_millis() as u64;
+        let mut clocks = BTreeMap::new();
+        for (name, peer) in &self.snapshot.peers {
+            if let Some(progress) = peer.progress {
+                clocks.insert(name, progress.wall_ms.saturating_add(elapsed_ms));
+            }
+        }
+        clocks.insert(cx.node(), cx.wall_ms);
+        clocks
+    }
+}
+
+/// The median of at least one value. Of an even number, the lower of the two in the middle.
+fn lower_median(values: &[i64]) -> i64 {
+    let mut sorted = values.to_vec();
+    sorted.sort_unstable();
+    sorted[(sorted.len() - 1) / 2]
+}

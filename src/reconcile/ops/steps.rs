@@ -1,0 +1,195 @@
+//! Turns the steps of the graph that are ready on this node into commands and operations.
+//!
+//! An operation begins only after its phase is committed. So most steps are visited twice: first to propose the phase,
+//! then to run the agent.
+
+use super::migrations::MigrationAction;
+use super::{ClaimOps, notices};
+use crate::agent_call::{AgentCall, NoticeRound};
+use crate::context::Context;
+use crate::file_sets::FileSetScheduler;
+use crate::isolation::Isolation;
+use crate::log_progress::LogProgressTracker;
+use crate::output::Output;
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, Epoch, ExecStatus, NodeId};
+use hafen_plan::{Step, StepKind};
+use hafen_state::{Claim, ClaimKey, Command, OpReport, Phase, State};
+
+/// The other parts of the node that can hold back a step.
+pub(crate) struct StepConditions<'a> {
+    pub isolation: &'a Isolation,
+    pub file_sets: &'a FileSetScheduler,
+    pub log_progress: &'a LogProgressTracker,
+}
+
+impl ClaimOps {
+    /// Continues every step of the graph that this node must do and that does not wait for another step.
+    pub fn run_ready_steps(&mut self, cx: &Context, conditions: &StepConditions<'_>, out: &mut Output) {
+        let steps = ready_steps(cx);
+        self.migrations.retain_ready(&steps);
+        if cx.is_isolated() {
+            return;
+        }
+        let has_uncommitted_stops =
+            conditions.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
+        for step in steps {
+            let key = &step.key;
+            if self.is_busy(key) || conditions.isolation.has_stopped(key) {
+                continue;
+            }
+            // A service that was stopped without a quorum still looks as if it ran. So start and promote nothing before
+            // the log knows about the stop. A node without a leader, or one that has just found a leader, does not know
+            // either what has ended elsewhere.
+            if matches!(step.kind, StepKind::Start | StepKind::Promote)
+                && (has_uncommitted_stops || !conditions.log_progress.is_up_to_date(cx))
+            {
+                continue;
+            }
+            if step.kind != StepKind::Probe && conditions.file_sets.holds_back(cx, &step.kind, &key.instance.resource) {
+                continue;
+            }
+            match cx.own_claim(key) {
+                Some(claim) => self.run_step(cx, step, claim, conditions.log_progress, out),
+                None if step.kind == StepKind::Start => request_claim(cx, key, out),
+                None => {}
+            }
+        }
+        notices::announce_operations(cx, out);
+        notices::withdraw_obsolete(cx, out);
+        self.propose_reports(out);
+    }
+
+    /// Whether an operation on this instance is under way or waits for its next try.
+    fn is_busy(&self, key: &ClaimKey) -> bool {
+        if self.exec_retries.is_waiting(key) {
+            return true;
+        }
+        let Some(op) = self.running.get(key) else { return false };
+        !(planted(Planted::ActsAfterRelease) && op.kind == ActionKind::Stop && op.is_report_proposed())
+    }
+
+    /// Whether a stop is running here that the log does not know about. It began without a quorum, and it continues
+    /// when the quorum is back.
+    fn is_uncommitted_stop_running(&self, cx: &Context) -> bool {
+        self.running.iter().any(|(key, op)| {
+            op.kind == ActionKind::Stop
+                && cx.own_claim_with_epoch(key, op.epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
+        })
+    }
+
+    fn run_step(
+        &mut self,
+        cx: &Context,
+        step: &Step,
+        claim: &Claim,
+        log_progress: &LogProgressTracker,
+        out: &mut Output,
+    ) {
+        let key = &step.key;
+        match step.kind {
+            StepKind::Start => {
+                if claim.phase == Phase::Starting && are_prerequisites_running(&cx.state, claim) {
+                    self.start(cx, key, claim, ActionKind::Start, out);
+                }
+            }
+            StepKind::Stop => self.advance_then_start(cx, key, claim, Phase::Stopping, ActionKind::Stop, out),
+            StepKind::Promote => self.advance_then_start(cx, key, claim, Phase::Promoting, ActionKind::Promote, out),
+            StepKind::Demote => self.advance_then_start(cx, key, claim, Phase::Demoting, ActionKind::Demote, out),
+            StepKind::Reload => self.advance_then_start(cx, key, claim, Phase::Reloading, ActionKind::Reload, out),
+            StepKind::Notify { notice } => self.notify(cx, key, claim, notice, out),
+            StepKind::MigrateTo => match self.migrations.next_action(cx, key, claim, log_progress, &out.proposals) {
+                MigrationAction::Wait => {}
+                MigrationAction::Propose(command) => {
+                    out.propose_for_claim(key, *command);
+                }
+                MigrationAction::Run(kind) => self.start(cx, key, claim, kind, out),
+                MigrationAction::GiveUp { target } => self.fail_migration(cx, key, claim, &target, out),
+            },
+            StepKind::MigrateFrom => {
+                if claim.phase == Phase::MigratingFrom && cx.state.has_source_sent(&key.instance) {
+                    self.start(cx, key, claim, ActionKind::MigrateFrom, out);
+                }
+            }
+            // Other parts of the node handle these steps.
+            StepKind::Probe | StepKind::Fence { .. } => {}
+        }
+    }
+
+    /// First commits the phase, then starts the operation.
+    fn advance_then_start(
+        &mut self,
+        cx: &Context,
+        key: &ClaimKey,
+        claim: &Claim,
+        phase: Phase,
+        kind: ActionKind,
+        out: &mut Output,
+    ) {
+        let has_failed = claim.failure.as_ref().is_some_and(|failure| failure.action == kind);
+        if claim.phase == phase && (!has_failed || kind == ActionKind::Stop) {
+            self.start(cx, key, claim, kind, out);
+        } else {
+            out.propose_for_claim(key, cx.advance_command(key, claim.epoch, phase));
+        }
+    }
+
+    /// Runs `notify` for an instance of this node, because of an operation on any instance of its clone.
+    fn notify(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, notice_id: Epoch, out: &mut Output) {
+        let Some(notice) = cx.state.notices.get(&notice_id) else { return };
+        let Some(definition) = cx.state.definitions.get(&claim.definition) else { return };
+        let call = AgentCall {
+            notice_round: Some(NoticeRound { notice: notice_id, stage: notice.stage }),
+            ..AgentCall::under_claim(key, claim, ActionKind::Notify, definition)
+        };
+        self.run_agent(cx, claim, &call, out);
+    }
+
+    /// Reports a migration as failed without running the agent, because its target is not ready.
+    fn fail_migration(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, target: &NodeId, out: &Output) {
+        if out.proposals.is_claim_pending(key) {
+            return;
+        }
+        let report = OpReport {
+            key: key.clone(),
+            epoch: claim.epoch,
+            incarnation: cx.incarnation().clone(),
+            action: ActionKind::MigrateTo,
+            status: ExecStatus::Failed,
+            reading: None,
+            began: cx.state.index,
+            duration_ms: 0,
+            text: format!("{target} is not heard, or does not follow the log"),
+        };
+        self.report_without_agent(cx, key, claim, ActionKind::MigrateTo, Command::Report(report));
+    }
+}
+
+fn ready_steps(cx: &Context) -> Vec<&Step> {
+    let mut steps: Vec<&Step> = cx.graph.ready(cx.node()).collect();
+    if planted(Planted::OrderIgnored) || planted(Planted::StartsUntold) {
+        steps.extend(cx.graph.steps().filter(|step| step.key.node == *cx.node() && step.kind == StepKind::Start));
+    }
+    steps
+}
+
+fn request_claim(cx: &Context, key: &ClaimKey, out: &mut Output) {
+    let Some(assignment) = cx.state.assignment.get(&key.instance) else { return };
+    if cx.is_leaving() {
+        return;
+    }
+    let command =
+        Command::Claim { key: key.clone(), incarnation: cx.incarnation().clone(), assignment: assignment.index };
+    out.propose_for_claim(key, command);
+}
+
+/// Whether the instances that this claim was granted after still run. A new daemon repeats a start that an earlier one
+/// began. In the meantime another node may have stopped those instances without a quorum.
+fn are_prerequisites_running(state: &State, claim: &Claim) -> bool {
+    if planted(Planted::OrderIgnored) {
+        return true;
+    }
+    claim.after.iter().all(|prerequisite| {
+        state.claims_of(&prerequisite.resource).any(|(key, claim)| &key.instance == prerequisite && claim.is_running())
+    })
+}

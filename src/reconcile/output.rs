@@ -1,0 +1,58 @@
+//! Where the parts of a node put their effects and commands during one step.
+
+use crate::proposals::{ProposalTag, Proposals};
+use crate::{Effect, OpId};
+use hafen_model::AgentRequest;
+use hafen_state::{ClaimKey, Command};
+
+/// The effects of this step, in order, and the commands for the log.
+#[derive(Clone, Default)]
+pub(crate) struct Output {
+    effects: Vec<Effect>,
+    started_op_count: u64,
+    pub proposals: Proposals,
+}
+
+impl Output {
+    pub fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Writes a line to the daemon's log.
+    pub fn log(&mut self, text: impl Into<String>) {
+        self.emit(Effect::Log { key: None, text: text.into() });
+    }
+
+    /// Writes a line about an instance to the daemon's log.
+    pub fn log_instance(&mut self, key: &ClaimKey, text: impl Into<String>) {
+        self.emit(Effect::Log { key: Some(key.clone()), text: text.into() });
+    }
+
+    /// Runs an agent and returns the number of the operation.
+    pub fn run_agent(&mut self, request: AgentRequest) -> OpId {
+        self.started_op_count += 1;
+        let op = OpId(self.started_op_count);
+        self.emit(Effect::RunAgent { op, request });
+        op
+    }
+
+    /// Proposes a command, unless another one with this tag is under way or must wait. Returns whether it was proposed.
+    pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
+        self.proposals.propose_once(tag, command)
+    }
+
+    /// As [`Self::propose_once`], for a command about a claim.
+    pub fn propose_for_claim(&mut self, key: &ClaimKey, command: Command) -> bool {
+        self.propose_once(ProposalTag::Op(key.clone()), command)
+    }
+
+    /// Turns the queued commands into effects. `term` is the term for the commands of the leader.
+    pub fn flush_proposals(&mut self, term: u64) {
+        let effects = self.proposals.flush(term);
+        self.effects.extend(effects);
+    }
+
+    pub fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+}

@@ -1,0 +1,66 @@
+//! Problems that only this node knows, because they are not in the agreed state. `status` shows them.
+
+use hafen_model::{ActionKind, BootId, NodeId, ResourceId};
+use hafen_state::{ClaimKey, Refusal};
+use std::fmt;
+
+#[derive(Debug, Clone)]
+pub(crate) enum Problem {
+    /// This boot was proven off. `leftovers` are the resources that may still run on it.
+    BootFenced { node: NodeId, leftovers: Vec<ResourceId> },
+    /// The watchdog could not be armed. `disarm_error` says why it could not be closed either.
+    WatchdogNotArmed { node: NodeId, reason: String, disarm_error: Option<String> },
+    /// The watchdog still runs although it should be closed.
+    WatchdogNotDisarmed { node: NodeId, error: String },
+    /// Most voters are heard, but none of them leads. So the network is the cause, not a lost machine.
+    NoLeader { port: u16 },
+    /// The agent of an instance cannot be run.
+    AgentNotRun { key: ClaimKey, action: ActionKind, error: String },
+    /// The log keeps refusing a step of this node, for a reason that the plan does not know.
+    StepRefused { key: ClaimKey, refusal: Refusal },
+    /// This daemon may not join, because another boot of the node is alive.
+    JoinRefused { node: NodeId, other_boot: BootId },
+    /// Two boots of a peer are heard at the same time.
+    DuplicateIdentity { node: NodeId, boot: BootId, other_boot: BootId },
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BootFenced { node, leftovers } => {
+                write!(f, "this boot of {node} was proven off: it runs nothing for the cluster; reboot {node}")?;
+                if !leftovers.is_empty() {
+                    let names: Vec<&str> = leftovers.iter().map(ResourceId::as_str).collect();
+                    write!(f, " (found running here, perhaps elsewhere too, and not touched: {})", names.join(", "))?;
+                }
+                Ok(())
+            }
+            Self::WatchdogNotArmed { node, reason, disarm_error } => {
+                write!(f, "the watchdog of {node} is not armed, so nothing would prove it off: {reason}")?;
+                if let Some(error) = disarm_error {
+                    write!(f, "; {error}")?;
+                }
+                Ok(())
+            }
+            Self::WatchdogNotDisarmed { node, error } => write!(f, "{node}: {error}"),
+            Self::NoLeader { port } => {
+                write!(f, "most voters are heard, but none of them leads: is TCP port {port} open between them?")
+            }
+            Self::AgentNotRun { key, action: ActionKind::Monitor, error } => {
+                write!(f, "{key} is not monitored: {error}")
+            }
+            Self::AgentNotRun { key, action, error } => {
+                write!(f, "{action} of {key} cannot be run, and is tried again: {error}")
+            }
+            Self::StepRefused { key, refusal } => write!(f, "{key} cannot go on: {refusal}"),
+            Self::JoinRefused { node, other_boot } => write!(
+                f,
+                "this machine is not let in: another machine with the identity of {node} is alive (boot {other_boot}); \
+                 switch one of them off, or join this one as a new node"
+            ),
+            Self::DuplicateIdentity { node, boot, other_boot } => {
+                write!(f, "two machines have the identity of {node}: boots {boot} and {other_boot} are heard")
+            }
+        }
+    }
+}

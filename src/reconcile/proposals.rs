@@ -1,0 +1,241 @@
+//! The commands that this node proposes to the log: which are queued, which are under way, and which must wait.
+//!
+//! Every command has a [`ProposalTag`]. Only one command with the same tag is under way at a time, so the parts of a
+//! node may ask for the same command in every step.
+
+use crate::{Effect, ProposalId};
+use hafen_model::planted::{Planted, planted};
+use hafen_model::{ActionKind, AttemptId, DeviceId, Epoch, FileSetId, LogIndex, ResourceId};
+use hafen_state::port::Applied;
+use hafen_state::{ClaimKey, Command, Refusal};
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// The most commands in one entry. This is enough for the probes of a hundred resources, and well below the size limit
+/// of an entry.
+const MAX_COMMANDS_PER_ENTRY: usize = 128;
+/// The pause before a failed proposal is made again.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// The pause before a refused command is proposed again, if it is still wanted. Other commands do not wait for it.
+const MIN_REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
+/// That pause doubles with each refusal, up to this limit, because each try costs an entry of the log.
+const MAX_REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
+/// The most entries under way at once. Commands that come up in the meantime go together into the next entry, because
+/// one fsync costs the same for all of them.
+const MAX_IN_FLIGHT: usize = 4;
+
+/// The purpose of a proposed command.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ProposalTag {
+    Join,
+    Leave,
+    Restart,
+    Shutdown,
+    /// The result of the check of a fencing device.
+    DeviceCheck(DeviceId),
+    /// The report about this node's watchdog.
+    Watchdog,
+    /// An operation under a claim.
+    Op(ClaimKey),
+    Probe(ResourceId),
+    FileReport(FileSetId),
+    InSync(ResourceId),
+    FenceAttempt(AttemptId),
+    Announce(ResourceId, ActionKind),
+    Withdraw(Epoch, ClaimKey),
+    /// Any command that only the leader may propose.
+    Leader,
+}
+
+impl ProposalTag {
+    /// The claim that the command is about.
+    pub fn claim_key(&self) -> Option<&ClaimKey> {
+        match self {
+            Self::Op(key) | Self::Withdraw(_, key) => Some(key),
+            Self::Join
+            | Self::Leave
+            | Self::Restart
+            | Self::Shutdown
+            | Self::Probe(_)
+            | Self::FenceAttempt(_)
+            | Self::DeviceCheck(_)
+            | Self::Watchdog
+            | Self::FileReport(_)
+            | Self::InSync(_)
+            | Self::Announce(..)
+            | Self::Leader => None,
+        }
+    }
+}
+
+#[derive(Clone, Default)]
+pub(crate) struct Proposals {
+    /// The time of the current step.
+    now: Duration,
+    queued: Vec<(Command, ProposalTag)>,
+    in_flight: BTreeMap<ProposalId, Vec<ProposalTag>>,
+    proposal_count: u64,
+    /// Answers about entries that this node has not applied yet. They count as soon as it has.
+    deferred_answers: BTreeMap<ProposalId, Applied>,
+    /// When commands may be proposed again after a proposal has failed.
+    retry_at: Option<Duration>,
+    /// Like `retry_at`, for commands that only the leader proposes.
+    leader_retry_at: Option<Duration>,
+    /// When each refused command may be proposed again.
+    backoff_until: BTreeMap<ProposalTag, Duration>,
+    /// The last pause of each refused command. Deleted when the command is accepted.
+    refusal_backoffs: BTreeMap<ProposalTag, Duration>,
+    /// The last refusal of a command about each claim. Deleted when one is accepted.
+    last_refusals: BTreeMap<ClaimKey, Refusal>,
+}
+
+impl Proposals {
+    pub fn advance_time(&mut self, now: Duration) {
+        self.now = now;
+    }
+
+    /// Ends the pauses that are over.
+    pub fn expire_delays(&mut self) {
+        self.retry_at.take_if(|at| *at <= self.now);
+        self.leader_retry_at.take_if(|at| *at <= self.now);
+        self.backoff_until.retain(|_, until| *until > self.now);
+    }
+
+    /// When the next pause ends.
+    pub fn next_due(&self) -> Option<Duration> {
+        let first_backoff_end = self.backoff_until.values().min().copied();
+        [self.retry_at, self.leader_retry_at, first_backoff_end].into_iter().flatten().min()
+    }
+
+    /// Queues a command, unless another one with this tag is under way or must wait. Returns whether it was queued.
+    pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
+        if self.is_backing_off(&tag) || self.is_pending(&tag) {
+            return false;
+        }
+        self.queued.push((command, tag));
+        true
+    }
+
+    /// Queues a command of the leader. Several of them may go into one entry, so the caller checks
+    /// [`Self::may_propose_as_leader`] only once for all of them.
+    pub fn propose_as_leader(&mut self, command: Command) {
+        self.queued.push((command, ProposalTag::Leader));
+    }
+
+    pub fn may_propose_as_leader(&self) -> bool {
+        !self.is_pending(&ProposalTag::Leader) && !self.is_backing_off(&ProposalTag::Leader)
+    }
+
+    /// Whether a command about this claim is queued or under way.
+    pub fn is_claim_pending(&self, key: &ClaimKey) -> bool {
+        self.is_pending(&ProposalTag::Op(key.clone()))
+    }
+
+    /// Whether a command about this claim must wait because an earlier one failed or was refused.
+    pub fn is_claim_backing_off(&self, key: &ClaimKey) -> bool {
+        self.is_backing_off(&ProposalTag::Op(key.clone()))
+    }
+
+    /// Whether an entry with probe reports of this node is under way.
+    pub fn has_probe_reports_in_flight(&self) -> bool {
+        self.in_flight.values().flatten().any(|tag| matches!(tag, ProposalTag::Probe(_)))
+    }
+
+    /// The last refusal of a command about this claim, if the log has refused so often that the pause is at its limit.
+    pub fn persistent_refusal(&self, key: &ClaimKey) -> Option<&Refusal> {
+        let backoff = self.refusal_backoffs.get(&ProposalTag::Op(key.clone()))?;
+        if *backoff < MAX_REFUSAL_BACKOFF {
+            return None;
+        }
+        self.last_refusals.get(key)
+    }
+
+    /// Groups the queued commands into entries. The commands of the leader get entries of their own, with this term.
+    pub fn flush(&mut self, term: u64) -> Vec<Effect> {
+        let (leader_commands, node_commands): (Vec<_>, Vec<_>) =
+            self.queued.drain(..).partition(|(_, tag)| *tag == ProposalTag::Leader);
+        let node_entry_count = self.in_flight.values().filter(|tags| !tags.contains(&ProposalTag::Leader)).count();
+        let mut effects = Vec::new();
+        if node_entry_count >= MAX_IN_FLIGHT {
+            self.queued = node_commands;
+        } else {
+            for entry in node_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
+                effects.push(self.start_proposal(entry, None));
+            }
+        }
+        for entry in leader_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
+            effects.push(self.start_proposal(entry, Some(term)));
+        }
+        effects
+    }
+
+    /// Keeps an answer until this node has applied its entry.
+    pub fn defer_answer(&mut self, id: ProposalId, applied: Applied) {
+        if self.in_flight.contains_key(&id) {
+            self.deferred_answers.insert(id, applied);
+        }
+    }
+
+    /// Removes and returns the deferred answers about entries up to this index.
+    pub fn take_applied_answers(&mut self, applied_index: LogIndex) -> BTreeMap<ProposalId, Applied> {
+        let answers = std::mem::take(&mut self.deferred_answers);
+        let (applied, deferred) = answers.into_iter().partition(|(_, answer)| answer.index <= applied_index);
+        self.deferred_answers = deferred;
+        applied
+    }
+
+    /// Ends a proposal and returns the tags of its commands. None: it is not under way.
+    pub fn finish(&mut self, id: ProposalId) -> Option<Vec<ProposalTag>> {
+        self.in_flight.remove(&id)
+    }
+
+    pub fn record_accepted(&mut self, tag: &ProposalTag) {
+        self.refusal_backoffs.remove(tag);
+        if let Some(key) = tag.claim_key() {
+            self.last_refusals.remove(key);
+        }
+    }
+
+    /// Delays the next command with this tag.
+    pub fn record_refused(&mut self, tag: &ProposalTag, refusal: Refusal) {
+        let backoff = if planted(Planted::RefusedSpins) {
+            Duration::ZERO
+        } else if let Some(previous) = self.refusal_backoffs.get(tag) {
+            (*previous * 2).min(MAX_REFUSAL_BACKOFF)
+        } else {
+            MIN_REFUSAL_BACKOFF
+        };
+        self.refusal_backoffs.insert(tag.clone(), backoff);
+        self.backoff_until.insert(tag.clone(), self.now + backoff);
+        if let Some(key) = tag.claim_key() {
+            self.last_refusals.insert(key.clone(), refusal);
+        }
+    }
+
+    /// Delays all further commands of the leader, or of the node, after a proposal with these tags has failed.
+    pub fn record_failed(&mut self, tags: &[ProposalTag]) {
+        let retry_at = Some(self.now + RETRY_DELAY);
+        if tags.contains(&ProposalTag::Leader) {
+            self.leader_retry_at = retry_at;
+        } else {
+            self.retry_at = retry_at;
+        }
+    }
+
+    fn is_pending(&self, tag: &ProposalTag) -> bool {
+        self.in_flight.values().any(|tags| tags.contains(tag)) || self.queued.iter().any(|(_, queued)| queued == tag)
+    }
+
+    fn is_backing_off(&self, tag: &ProposalTag) -> bool {
+        let retry_at = if *tag == ProposalTag::Leader { self.leader_retry_at } else { self.retry_at };
+        retry_at.is_some_and(|at| at > self.now) || self.backoff_until.contains_key(tag)
+    }
+
+    fn start_proposal(&mut self, entry: &[(Command, ProposalTag)], term: Option<u64>) -> Effect {
+        self.proposal_count += 1;
+        let id = ProposalId(self.proposal_count);
+        let (commands, tags) = entry.iter().cloned().unzip();
+        self.in_flight.insert(id, tags);
+        Effect::Propose { id, commands, term }
+    }
+}
