@@ -14,7 +14,7 @@ use crate::ops::ClaimOps;
 use crate::output::Output;
 use crate::proposals::ProposalTag;
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId};
+use hafen_model::{AgentOutcome, Digest, ExecStatus, LogIndex, MonitorResult, ResourceId, compat};
 use hafen_plan::StepKind;
 use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::collections::BTreeMap;
@@ -67,7 +67,7 @@ struct ProbeResult {
 
 impl ProbeResult {
     fn new(outcome: &AgentOutcome) -> Self {
-        Self { reading: outcome.monitor_result(), text: last_line(&outcome.output) }
+        Self { reading: outcome.monitor_result(), text: compat::probe_text(last_line(&outcome.output)) }
     }
 
     /// Proposes the report of this result. Returns whether it was proposed.

@@ -1,6 +1,7 @@
 //! How a node works through the probes after a large push.
 
 use crate::*;
+use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::{ActionKind, BootId, ExecStatus, LogIndex, Revision};
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::port::Leadership;
@@ -104,6 +105,18 @@ fn a_large_push_is_probed_a_few_at_a_time_and_in_the_same_order_everywhere() {
     let effects = node.step(NOW, 0, probe_found_stopped(first[2].0));
     let next = started_probes(&effects);
     assert_eq!(next.iter().map(|(_, name)| name.as_str()).collect::<Vec<_>>(), ["r14"]);
+}
+
+#[test]
+fn agent_output_is_not_reported_as_a_release() {
+    let (mut node, effects) = follower(&state_after_push(&["db".into()]));
+    let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
+    let output = format!("{RELEASED_PROBE_TEXT}\n");
+    let outcome = AgentOutcome { status: ExecStatus::Exited(7), output, duration: Duration::from_millis(10) };
+    let entries = proposed_entries(&node.step(NOW, 0, Event::OpFinished { op, outcome }));
+    let [(_, commands)] = entries.as_slice() else { panic!("{entries:?}") };
+    let [Command::Probe(report)] = commands.as_slice() else { panic!("{commands:?}") };
+    assert_ne!(report.text, RELEASED_PROBE_TEXT);
 }
 
 #[test]
