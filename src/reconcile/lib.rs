@@ -86,6 +86,10 @@ pub struct ProposalId(pub u64);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
+/// Why the watchdog could not be armed or closed. The core only shows this message to people.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct WatchdogError(pub String);
+
 /// Something that happened, for [`Node::step`].
 #[derive(Debug, Clone)]
 pub enum Event {
@@ -143,8 +147,8 @@ pub enum Event {
         started_at: Duration,
         heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
     },
-    /// The result of [`Effect::ArmWatchdog`].
-    WatchdogArmed(Result<WatchdogInfo, String>),
+    /// The result of [`Effect::ArmWatchdog`], or the error of [`Effect::DisarmWatchdog`].
+    WatchdogArmed(Result<WatchdogInfo, WatchdogError>),
     Leadership(Leadership),
     /// The result of [`Effect::SendCommitStatus`]. `retry_after`: the forge asks for a pause of this length.
     CommitStatusSent {

@@ -19,7 +19,6 @@
 //!
 //! Deliberately absent: what counts as evidence (`state::watchdog`), the device (`agent::watchdog`), sockets.
 
-use crate::Effect;
 use crate::context::Context;
 use crate::isolation::Isolation;
 use crate::ops::ClaimOps;
@@ -27,6 +26,7 @@ use crate::output::Output;
 use crate::probes::ProbeTracker;
 use crate::problems::Problem;
 use crate::proposals::ProposalTag;
+use crate::{Effect, WatchdogError};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DeviceId, LeaseTiming, QuorumLoss, WatchdogInfo};
 use hafen_state::{Claim, Command, Membership, NodeState, WatchdogReport};
@@ -147,9 +147,9 @@ impl Lease {
 
     /// Handles the result of arming the watchdog. If nothing was being armed, an error says why the watchdog could not
     /// be closed.
-    pub fn on_watchdog_armed(&mut self, result: Result<WatchdogInfo, String>, now: Duration, out: &mut Output) {
+    pub fn on_watchdog_armed(&mut self, result: Result<WatchdogInfo, WatchdogError>, now: Duration, out: &mut Output) {
         let WatchdogState::Arming { path, timeout } = self.watchdog.clone() else {
-            if let Err(reason) = result {
+            if let Err(WatchdogError(reason)) = result {
                 out.log(&reason);
                 self.disarm_error = Some(reason);
             }
@@ -157,7 +157,7 @@ impl Lease {
         };
         let facts = match result {
             Ok(facts) => facts,
-            Err(reason) => {
+            Err(WatchdogError(reason)) => {
                 self.log_arm_error(&reason, out);
                 self.watchdog = WatchdogState::Failed { reason, failed_at: now };
                 return;

@@ -643,6 +643,6 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     log.withdraw_watchdog_report("n2");
     driver.step(200, Event::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
-    driver.step(300, Event::WatchdogArmed(Err("it cannot be stopped".into())));
+    driver.step(300, Event::WatchdogArmed(Err(WatchdogError("it cannot be stopped".into()))));
     assert!(driver.node.troubles()[0].contains("it cannot be stopped"));
 }
