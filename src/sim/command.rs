@@ -109,8 +109,12 @@ fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Re
     let (lines, verdict) = crate::run_with_trace(&schedule);
     let min_level = if verbose { TraceLevel::Detail } else { TraceLevel::Step };
     for line in lines.iter().filter(|line| line.level >= min_level) {
-        let indent = if line.level == TraceLevel::Notable { "" } else { "    " };
-        text.push_str(&format!("{:>8.3} s  {indent}{}\n", line.at_ms as f64 / 1_000.0, line.text));
+        let prefix = match line.level {
+            TraceLevel::Detail | TraceLevel::Step => "    ",
+            TraceLevel::Notable => "",
+            TraceLevel::Fault => "-- ",
+        };
+        text.push_str(&format!("{:>8.3} s  {prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
     }
     print(&text)?;
     Ok(match verdict {

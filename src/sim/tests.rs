@@ -77,7 +77,9 @@ fn every_script_tells_its_story() {
 #[test]
 fn failed_expectation_reports_the_actual_state() {
     let text = "# wrong\nnodes n1 n2 n3\nresources db\ndb rather on n1\nbegin\nexpect db on n2\n";
-    let error = script::play(text).unwrap_err();
+    let failure = script::play(text).unwrap_err();
+    assert!(matches!(failure.error, script::ScriptError::Unmet { .. }), "{failure}");
+    let error = failure.to_string();
     assert!(error.starts_with("line 6: expect db on n2: db runs on [\"n1\"]"), "{error}");
 }
 

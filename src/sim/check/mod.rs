@@ -106,7 +106,9 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The memory of the checkers.
+impl std::error::Error for Violation {}
+
+/// What the checkers remember between checks.
 #[derive(Debug, Clone, Default)]
 pub struct InvariantChecker {
     /// All epochs that were ever granted.

@@ -461,7 +461,7 @@ impl Sim {
     /// Carries out a planned fault.
     pub fn apply_fault(&mut self, index: usize) {
         let fault = self.faults[index].fault.clone();
-        self.trace_notable(|| format!("-- {fault}"));
+        self.trace_fault(|| fault.to_string());
         match fault {
             Fault::PowerCut { host, duration_ms } => self.cut_power(host, duration_ms),
             Fault::PrimaryPowerCut { duration_ms } => {

@@ -65,7 +65,7 @@ impl Sim {
                 });
             }
             RecoveryStep::AddResource(name, resource) => {
-                self.trace_notable(|| format!("-- git has {name} again"));
+                self.trace_fault(|| format!("git has {name} again"));
                 self.spec.resources.insert(name, *resource);
                 let mut builder = crate::build::SimSpecBuilder { spec: self.spec.clone() };
                 builder.order("db", "web");
@@ -74,7 +74,7 @@ impl Sim {
             }
             RecoveryStep::RemoveClone => {
                 if self.spec.clones.remove("webs").is_some() {
-                    self.trace_notable(|| "-- git has one web again".to_owned());
+                    self.trace_fault(|| "git has one web again".to_owned());
                     self.push();
                 }
             }
@@ -117,11 +117,8 @@ impl Sim {
         }
         let host = self.rng.index_below(self.hosts.len());
         if self.is_dispensable(host) && !self.has_disk_replica(host) {
-            self.trace_notable(|| format!("-- n{} is lost for good", host + 1));
-            self.hosts[host].stays_off = true;
-            if self.hosts[host].is_up {
-                self.crash(host);
-            }
+            self.trace_fault(|| format!("n{} is lost for good", host + 1));
+            self.lose_host(host);
         }
     }
 
@@ -150,7 +147,7 @@ impl Sim {
 
     /// Ends all faults.
     pub fn end_all_faults(&mut self) {
-        self.trace_notable(|| "-- the faults end".into());
+        self.trace_fault(|| "the faults end".into());
         self.have_faults_ended = true;
         self.faults_end_at = self.now;
         self.cut_links.clear();

@@ -2,8 +2,8 @@
 //! lines.
 //!
 //! A script begins with a comment that says what it shows. Each line is a sentence: about the cluster (`setup`), about
-//! an event or an action (`act`), or about what must be true (`expect`). The indented lines are the story, and the run
-//! writes them. `UPDATE_EXPECT=1` rewrites them; a human must read them before they are committed.
+//! a fault (`actions`), about what an operator does (`operator`), or about what must be true (`expect`). The indented
+//! lines are the trace of the run. `UPDATE_EXPECT=1` rewrites them; read them before you commit them.
 //!
 //! ```text
 //! # a lost node is fenced before its service starts elsewhere
@@ -15,15 +15,20 @@
 //! n1 loses its power
 //! within 8 s expect db on n2 or n3
 //! ```
-//! All checkers watch every script. A script always runs with the same seed, so its story is always the same.
+//! All checkers watch every script. A script always runs with the same seed, so its trace is always the same.
 
 mod actions;
+mod error;
 mod expect;
+mod operator;
 mod setup;
+
+pub use error::{ScriptError, ScriptFailure};
 
 use super::build::SimSpecBuilder;
 use super::schedule::{Schedule, shorten_timeouts};
 use super::world::{Sim, TraceLevel};
+use expect::Check;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
@@ -31,14 +36,16 @@ use std::fmt::Write;
 const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
 /// The interval at which `within` checks its condition, ms.
 const POLL_INTERVAL_MS: u64 = 50;
+/// A cluster has settled when this many polls in a row have found nothing left to do.
+const STABLE_POLLS: u32 = 4;
 
 /// The current state of a script. First the script describes its cluster, then the cluster runs.
 pub(super) struct ScriptRunner {
     builder: SimSpecBuilder,
     sim: Option<Sim>,
-    /// The number of lines of the story that were already shown.
+    /// The number of lines of the trace that were already shown.
     shown_lines: usize,
-    /// When the last action happened. The story shows times relative to it.
+    /// When the last action happened. The trace shows times relative to it.
     last_action_at: u64,
     /// The hosts that are off at the beginning.
     initially_off: Vec<String>,
@@ -46,14 +53,14 @@ pub(super) struct ScriptRunner {
     pub(super) baseline: BaselineCounters,
 }
 
-#[derive(Default, Clone)]
+#[derive(Default, Clone, Copy)]
 pub(super) struct BaselineCounters {
     pub starts: u64,
     pub fences: u64,
 }
 
-/// Runs a script. Returns its text with the new story, or the number of the wrong line and the reason.
-pub fn play(text: &str) -> Result<String, String> {
+/// Runs a script. Returns its text with the new trace.
+pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
     let mut runner = ScriptRunner::new();
     let mut output = String::new();
     for (number, line) in text.lines().enumerate() {
@@ -69,7 +76,7 @@ pub fn play(text: &str) -> Result<String, String> {
         let result = runner.run_statement(sentence);
         runner.append_trace(&mut output);
         if let Err(error) = result {
-            return Err(format!("line {}: {sentence}: {error}\n\n{output}", number + 1));
+            return Err(Box::new(ScriptFailure { line: number + 1, sentence: sentence.to_owned(), error, output }));
         }
     }
     Ok(output)
@@ -89,7 +96,7 @@ impl ScriptRunner {
         }
     }
 
-    fn run_statement(&mut self, sentence: &str) -> Result<(), String> {
+    fn run_statement(&mut self, sentence: &str) -> Result<(), ScriptError> {
         let words: Vec<&str> = sentence.split_whitespace().collect();
         match words.as_slice() {
             ["begin"] => self.start_and_settle(),
@@ -109,8 +116,8 @@ impl ScriptRunner {
             }
             ["within", number, "s", "expect", rest @ ..] => self.expect_within(number, rest),
             ["expect", rest @ ..] => match expect::check_expectation(self, rest)? {
-                None => Ok(()),
-                Some(error) => Err(error),
+                Check::Met => Ok(()),
+                Check::Unmet { actual } => Err(ScriptError::Unmet { actual }),
             },
             _ if self.sim.is_none() => self.apply_setup(&words),
             _ => {
@@ -121,15 +128,15 @@ impl ScriptRunner {
     }
 
     /// The simulated cluster, if it was started.
-    pub(super) fn started_sim(&mut self) -> Result<&mut Sim, String> {
-        self.sim.as_mut().ok_or_else(|| "the cluster has not begun".to_owned())
+    pub(super) fn started_sim(&mut self) -> Result<&mut Sim, ScriptError> {
+        self.sim.as_mut().ok_or(ScriptError::NotStarted)
     }
 
     pub(super) fn now(&self) -> u64 {
         self.sim.as_ref().map_or(0, |sim| sim.now)
     }
 
-    fn apply_setup(&mut self, words: &[&str]) -> Result<(), String> {
+    fn apply_setup(&mut self, words: &[&str]) -> Result<(), ScriptError> {
         if let ["off", nodes @ ..] = words {
             self.initially_off.extend(nodes.iter().map(|node| (*node).to_owned()));
             return Ok(());
@@ -152,7 +159,7 @@ impl ScriptRunner {
     }
 
     /// Switches the machines on.
-    fn start_cold(&mut self) -> Result<(), String> {
+    fn start_cold(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
         let schedule = Schedule {
             seed: 1,
@@ -172,55 +179,53 @@ impl ScriptRunner {
         Ok(())
     }
 
-    /// Switches the machines on, and waits until everything runs on its assigned node. The story of this phase is not
+    /// Switches the machines on, and waits until everything runs on its assigned node. The trace of this phase is not
     /// shown.
-    fn start_and_settle(&mut self) -> Result<(), String> {
+    fn start_and_settle(&mut self) -> Result<(), ScriptError> {
         self.start_cold()?;
-        let result = self.settle();
-        if result.is_ok() {
-            self.shown_lines = self.started_sim()?.trace().len();
-        }
-        result
+        self.settle()?;
+        self.shown_lines = self.started_sim()?.trace().len();
+        Ok(())
     }
 
     /// Runs until the cluster has nothing left to do, and a moment longer.
-    pub(super) fn settle(&mut self) -> Result<(), String> {
+    pub(super) fn settle(&mut self) -> Result<(), ScriptError> {
         let sim = self.started_sim()?;
         let deadline = sim.now + CONVERGENCE_TIMEOUT_MS;
         let mut stable_polls = 0;
-        sim.run_until(sim.now + 1_500).map_err(|violation| violation.to_string())?;
-        while stable_polls < 4 {
-            sim.run_until(sim.now + 250).map_err(|violation| violation.to_string())?;
-            let problem = sim.convergence_problem();
-            stable_polls = if problem.is_none() { stable_polls + 1 } else { 0 };
-            if let Some(problem) = problem.filter(|_| sim.now > deadline) {
-                return Err(format!("it does not come to rest: {problem}"));
+        sim.run_until(sim.now + 1_500)?;
+        while stable_polls < STABLE_POLLS {
+            sim.run_until(sim.now + 250)?;
+            match sim.convergence_problem() {
+                None => stable_polls += 1,
+                Some(problem) if sim.now > deadline => return Err(ScriptError::NotSettled { problem }),
+                Some(_) => stable_polls = 0,
             }
         }
         Ok(())
     }
 
-    fn expect_within(&mut self, number: &str, words: &[&str]) -> Result<(), String> {
+    /// Runs until an expectation is met. The time limit counts from the last action.
+    fn expect_within(&mut self, seconds: &str, words: &[&str]) -> Result<(), ScriptError> {
         let started_at = self.now();
-        let seconds: f64 = number.parse().map_err(|_| format!("`{number}` is no number of seconds"))?;
-        let deadline = self.last_action_at + (seconds * 1_000.0) as u64;
-        loop {
-            let Some(error) = expect::check_expectation(self, words)? else { return Ok(()) };
+        let deadline = self.last_action_at + parse_seconds_as_ms(seconds)?;
+        while let Check::Unmet { actual } = expect::check_expectation(self, words)? {
             let sim = self.started_sim()?;
             if sim.now >= deadline {
-                return Err(format!("{error}, {} s after it began", (sim.now - started_at) as f64 / 1_000.0));
+                return Err(ScriptError::UnmetInTime { actual, waited_ms: sim.now - started_at });
             }
-            sim.run_until(sim.now + POLL_INTERVAL_MS).map_err(|violation| violation.to_string())?;
+            sim.run_until(sim.now + POLL_INTERVAL_MS)?;
         }
+        Ok(())
     }
 
-    /// Appends the new lines of the story.
+    /// Appends the new lines of the trace.
     fn append_trace(&mut self, output: &mut String) {
         let Some(sim) = &self.sim else { return };
         for line in &sim.trace()[self.shown_lines..] {
-            if line.level == TraceLevel::Notable {
+            if line.level >= TraceLevel::Notable {
                 let at = line.at_ms.saturating_sub(self.last_action_at) as f64 / 1_000.0;
-                writeln!(output, "  {at:>6.1} s  {}", line.text.trim_start_matches("-- ")).expect("a string takes it");
+                writeln!(output, "  {at:>6.1} s  {}", line.text).expect("writing to a string cannot fail");
             }
         }
         self.shown_lines = sim.trace().len();
@@ -228,13 +233,20 @@ impl ScriptRunner {
 }
 
 /// The index of the host with this name.
-pub(super) fn find_host(sim: &Sim, name: &str) -> Result<usize, String> {
-    let host_names = || sim.hosts.iter().map(|host| host.name.as_str()).collect::<Vec<_>>().join(", ");
-    let index = sim.hosts.iter().position(|host| host.name.as_str() == name);
-    index.ok_or_else(|| format!("no node `{name}`, only {}", host_names()))
+pub(super) fn find_host(sim: &Sim, name: &str) -> Result<usize, ScriptError> {
+    if let Some(index) = sim.hosts.iter().position(|host| host.name.as_str() == name) {
+        return Ok(index);
+    }
+    let known = sim.hosts.iter().map(|host| host.name.to_string()).collect();
+    Err(ScriptError::UnknownHost { name: name.to_owned(), known })
 }
 
 /// Converts seconds, such as `3` or `0.5`, to ms.
-pub(super) fn parse_seconds_as_ms(text: &str) -> Result<u64, String> {
-    text.parse::<f64>().map(|value| (value * 1_000.0) as u64).map_err(|_| format!("`{text}` is no number of seconds"))
+pub(super) fn parse_seconds_as_ms(text: &str) -> Result<u64, ScriptError> {
+    let Ok(seconds) = text.parse::<f64>() else { return Err(ScriptError::InvalidSeconds(text.to_owned())) };
+    Ok((seconds * 1_000.0) as u64)
+}
+
+pub(super) fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, ScriptError> {
+    text.parse().map_err(|_| ScriptError::InvalidNumber(text.to_owned()))
 }

@@ -1,12 +1,13 @@
 //! Sentences that describe the cluster: nodes, resources, placement and order.
 
+use super::{ScriptError, parse_number, parse_seconds_as_ms};
 use crate::build::SimSpecBuilder;
 use hafen_model::*;
 use std::fmt::Debug;
 use std::time::Duration;
 
 /// Applies one sentence to the spec.
-pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), String> {
+pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), ScriptError> {
     match words {
         ["nodes", names @ ..] => names.iter().for_each(|name| _ = builder.node(name, NodeRole::Voter)),
         ["witness", name] => _ = builder.node(name, NodeRole::Witness),
@@ -14,7 +15,8 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         ["resources", names @ ..] => names.iter().for_each(|name| _ = builder.resource(name)),
         ["removes", name] => remove_named(builder, name)?,
         ["renames", old, "to", new] => {
-            let resource = builder.spec.resources.remove(*old).ok_or_else(|| format!("no resource `{old}`"))?;
+            let resource =
+                builder.spec.resources.remove(*old).ok_or_else(|| ScriptError::UnknownResource((*old).to_owned()))?;
             builder.spec.resources.insert((*new).into(), resource);
         }
         ["group", name, "of", members @ ..] => builder.group(name, members),
@@ -29,10 +31,14 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
                 target_url: None,
                 ca: None,
             };
-            let (branch, interval) = ("main".into(), Duration::from_secs(60));
-            let (url, path, webhook) = (None, String::new(), None);
-            builder.spec.cluster.source =
-                Some(GitSource { url, branch, path, interval, webhook, report: Some(report) });
+            builder.spec.cluster.source = Some(GitSource {
+                url: None,
+                branch: "main".into(),
+                path: String::new(),
+                interval: Duration::from_secs(60),
+                webhook: None,
+                report: Some(report),
+            });
         }
         ["no", "fencing"] => builder.spec.cluster.fencing.enabled = false,
         ["fencing", "is", "enabled"] => {
@@ -45,7 +51,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         }
         ["fencing", "assumes", "off", "after", number, "s"] => {
             builder.spec.cluster.fencing.enabled = false;
-            builder.spec.cluster.fencing.assume_off = Some(Duration::from_millis(super::parse_seconds_as_ms(number)?));
+            builder.spec.cluster.fencing.assume_off = Some(Duration::from_millis(parse_seconds_as_ms(number)?));
         }
         ["drift", "is", "reported"] => builder.spec.cluster.drift_policy = DriftPolicy::Report,
         ["commits", "are", "confirmed", "within", number, "s"] => {
@@ -66,7 +72,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         [node, "has", "a", "watchdog"] => builder.watchdog(node),
         [node, "has", number, capacity_name] => {
             let amount = parse_number(number)?;
-            let node = builder.spec.nodes.get_mut(*node).ok_or_else(|| format!("no node `{node}`"))?;
+            let node = builder.spec.nodes.get_mut(*node).ok_or_else(|| ScriptError::UnknownNode((*node).to_owned()))?;
             node.capacity.insert((*capacity_name).into(), amount);
         }
         [resource, "takes", number, capacity_name] => {
@@ -114,8 +120,7 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
             resource_mut(builder, subject)?.failure.threshold = parse_number(number)?
         }
         [subject, "forgets", "failures", "after", number, "s"] => {
-            resource_mut(builder, subject)?.failure.timeout =
-                Duration::from_millis(super::parse_seconds_as_ms(number)?);
+            resource_mut(builder, subject)?.failure.timeout = Duration::from_millis(parse_seconds_as_ms(number)?);
         }
         [subject, "on", "quorum", "loss", option] => {
             resource_mut(builder, subject)?.quorum_loss = parse_variant(option, &QUORUM_LOSS_POLICIES)?
@@ -134,13 +139,13 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
                 OperationSettings { interval: Duration::ZERO, timeout: Duration::from_secs(3), on_fail };
             resource_mut(builder, subject)?.operations.entry(name).or_insert(default_operation).on_fail = on_fail;
         }
-        _ => return Err("nobody knows what this says of a cluster".to_owned()),
+        _ => return Err(ScriptError::UnknownSetup),
     }
     Ok(())
 }
 
-fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy) -> Result<(), String> {
-    let deadline = Duration::from_millis(super::parse_seconds_as_ms(within)?);
+fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy) -> Result<(), ScriptError> {
+    let deadline = Duration::from_millis(parse_seconds_as_ms(within)?);
     builder.spec.cluster.confirmation = Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by });
     Ok(())
 }
@@ -148,7 +153,7 @@ fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy)
 const QUORUM_LOSS_POLICIES: [QuorumLoss; 4] =
     [QuorumLoss::Stop, QuorumLoss::Freeze, QuorumLoss::Demote, QuorumLoss::Fence];
 
-fn remove_named(builder: &mut SimSpecBuilder, name: &str) -> Result<(), String> {
+fn remove_named(builder: &mut SimSpecBuilder, name: &str) -> Result<(), ScriptError> {
     let spec = &mut builder.spec;
     let existed = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
     spec.groups.retain(|_, group| {
@@ -161,10 +166,10 @@ fn remove_named(builder: &mut SimSpecBuilder, name: &str) -> Result<(), String> 
         colocation.resource.resource.as_str() != name && colocation.with.resource.as_str() != name
     });
     spec.locations.retain(|_, location| location.resource.as_str() != name);
-    if existed { Ok(()) } else { Err(format!("there is no `{name}`")) }
+    if existed { Ok(()) } else { Err(ScriptError::UnknownName(name.to_owned())) }
 }
 
-fn add_clone(builder: &mut SimSpecBuilder, name: &str, resource: &str, mut rest: &[&str]) -> Result<(), String> {
+fn add_clone(builder: &mut SimSpecBuilder, name: &str, resource: &str, mut rest: &[&str]) -> Result<(), ScriptError> {
     let clone = builder.add_clone(name, resource);
     loop {
         rest = match rest {
@@ -185,21 +190,20 @@ fn add_clone(builder: &mut SimSpecBuilder, name: &str, resource: &str, mut rest:
                 clone.interleave = true;
                 rest
             }
-            [other, ..] => return Err(format!("a clone cannot be `{other}`")),
+            [other, ..] => return Err(ScriptError::UnknownCloneOption((*other).to_owned())),
         };
     }
 }
 
-fn resource_mut<'a>(builder: &'a mut SimSpecBuilder, name: &str) -> Result<&'a mut Resource, String> {
-    builder.spec.resources.get_mut(name).ok_or_else(|| format!("no resource `{name}`"))
-}
-
-fn parse_number<T: std::str::FromStr>(text: &str) -> Result<T, String> {
-    text.parse().map_err(|_| format!("`{text}` is no number"))
+fn resource_mut<'a>(builder: &'a mut SimSpecBuilder, name: &str) -> Result<&'a mut Resource, ScriptError> {
+    builder.spec.resources.get_mut(name).ok_or_else(|| ScriptError::UnknownResource(name.to_owned()))
 }
 
 /// Parses a value by its name in manifests.
-fn parse_variant<T: Copy + Debug>(text: &str, variants: &[T]) -> Result<T, String> {
-    let matching = variants.iter().find(|value| format!("{value:?}").eq_ignore_ascii_case(text)).copied();
-    matching.ok_or_else(|| format!("`{text}` is none of {variants:?}"))
+fn parse_variant<T: Copy + Debug>(text: &str, variants: &[T]) -> Result<T, ScriptError> {
+    let choices: Vec<String> = variants.iter().map(|variant| format!("{variant:?}")).collect();
+    match choices.iter().position(|choice| choice.eq_ignore_ascii_case(text)) {
+        Some(index) => Ok(variants[index]),
+        None => Err(ScriptError::UnknownChoice { text: text.to_owned(), choices }),
+    }
 }

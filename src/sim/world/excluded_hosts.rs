@@ -54,7 +54,7 @@ impl Sim {
         if !is_same_boot || self.hosts[host].exclusion.is_some() || !self.is_dispensable(host) {
             return;
         }
-        self.trace_notable(|| format!("-- n{} is set back to a snapshot of its memory", host + 1));
+        self.trace_fault(|| format!("n{} is set back to a snapshot of its memory", host + 1));
         self.crash(host);
         // The cluster decides whether the host votes, not the memory of the host.
         let votes = self.hosts[host].is_voter;

@@ -13,7 +13,7 @@ use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
 use hafen_reconcile::{Effect, Event, Node, ReconcilerConfig, RetirementReason};
-use hafen_state::{Command, FEATURE_LEVEL, JoinInfo, Phase, StoredToken, StoredTokenRole};
+use hafen_state::{FEATURE_LEVEL, JoinInfo, Phase};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -247,26 +247,19 @@ impl Sim {
         lost_services.keys().for_each(|service_id| self.checker.record_death(host, service_id));
     }
 
-    /// A machine with an empty disk joins under the name of this host, which must be off.
-    pub fn replace_machine(&mut self, host: usize) -> Result<(), String> {
-        let (state, node) = (self.newest_state(), self.hosts[host].name.clone());
-        if self.hosts[host].is_up || !state.is_vacant(&node) {
-            return Err("nothing proves that it is off".to_owned());
-        }
-        let number = state.index.0;
-        let (secret_hash, by) = (Digest::default(), "ann".to_owned());
-        let token = StoredToken { secret_hash, role: StoredTokenRole::Node, expires_ms: u64::MAX, by, used_by: None };
-        let commands = vec![
-            Command::Vacate { node: node.clone() },
-            Command::PutToken { id: number, token },
-            Command::Admit { token: number, node, addresses: Vec::new(), port: 7443 },
-        ];
-        if !self.submit_as_operator(commands) {
-            return Err("no leader with a quorum could be asked".to_owned());
-        }
+    /// Replaces a machine that is off with one that has an empty disk and this number.
+    pub fn replace_machine(&mut self, host: usize, machine_number: u64) {
         self.restore_old_disk(host, usize::MAX);
-        (self.hosts[host].machine_number, self.hosts[host].disk) = (number, SimDisk::default());
-        Ok(())
+        self.hosts[host].machine_number = machine_number;
+        self.hosts[host].disk = SimDisk::default();
+    }
+
+    /// The machine stops immediately, and does not boot again by itself.
+    pub fn lose_host(&mut self, host: usize) {
+        self.hosts[host].stays_off = true;
+        if self.hosts[host].is_up {
+            self.crash(host);
+        }
     }
 
     pub fn power_off(&mut self, host: usize) {

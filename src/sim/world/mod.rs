@@ -276,6 +276,8 @@ pub enum TraceLevel {
     Step,
     /// Events that an operator would report.
     Notable,
+    /// A fault begins or ends.
+    Fault,
 }
 
 /// A line of the story.
@@ -368,19 +370,22 @@ impl Sim {
     pub fn trace(&self) -> &[TraceLine] {
         self.trace.as_deref().unwrap_or_default()
     }
+    pub fn trace_detail(&mut self, text: impl FnOnce() -> String) {
+        self.trace_at(TraceLevel::Detail, text);
+    }
     pub fn trace_step(&mut self, text: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Step });
-        }
+        self.trace_at(TraceLevel::Step, text);
     }
     pub fn trace_notable(&mut self, text: impl FnOnce() -> String) {
-        if let Some(trace) = &mut self.trace {
-            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Notable });
-        }
+        self.trace_at(TraceLevel::Notable, text);
     }
-    pub fn trace_detail(&mut self, text: impl FnOnce() -> String) {
+    pub fn trace_fault(&mut self, text: impl FnOnce() -> String) {
+        self.trace_at(TraceLevel::Fault, text);
+    }
+    /// Adds a line to the trace. The text is built only if the trace is enabled.
+    pub fn trace_at(&mut self, level: TraceLevel, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
-            trace.push(TraceLine { at_ms: self.now, text: text(), level: TraceLevel::Detail });
+            trace.push(TraceLine { at_ms: self.now, text: text(), level });
         }
     }
     pub fn report_violation(&mut self, invariant: Invariant, message: String) {

@@ -84,7 +84,7 @@ mod tests {
         plant(Some(Planted::MaintenanceElapses));
         let result = crate::script::play(text);
         plant(None);
-        let error = result.expect_err("n2 was proven off while it ran");
-        assert!(error.contains("VIOLATED"), "{error}");
+        let failure = result.expect_err("n2 was proven off while it ran");
+        assert!(matches!(failure.error, crate::script::ScriptError::Violation(_)), "{failure}");
     }
 }

@@ -1,0 +1,152 @@
+//! Sentences that describe what an operator does.
+
+use super::{ScriptError, find_host, parse_seconds_as_ms};
+use crate::world::Sim;
+use hafen_model::{Digest, NodeId, Revision};
+use hafen_state::{Command, NodeState, OverrideKind, OverrideScope, State, StoredToken, StoredTokenRole};
+
+/// The name of the operator, and the reason that the operator gives for everything.
+const OPERATOR: &str = "ann";
+const REASON: &str = "a test";
+
+/// The commands that a sentence asks for. None: it is not a sentence about an operator.
+pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Command>>, ScriptError> {
+    let state = sim.newest_state();
+    let by = OPERATOR.to_owned();
+    let reason = REASON.to_owned();
+    let commands = match words {
+        ["drain", name] => set_override(node_scope(sim, name)?, OverrideKind::Drain),
+        ["undrain", name] => clear_overrides(state, node_scope(sim, name)?, |kind| *kind == OverrideKind::Drain)?,
+        ["move", name, "to", to] => set_override(resource_scope(name), OverrideKind::Move { to: node_id(sim, to)? }),
+        ["move", name, "to", to, "for", seconds, "s"] => {
+            let kind = OverrideKind::Move { to: node_id(sim, to)? };
+            let expires_ms = Some(state.now_ms + parse_seconds_as_ms(seconds)?);
+            vec![Command::SetOverride { scope: resource_scope(name), kind, by, reason, expires_ms }]
+        }
+        ["ban", name, "from", from] => {
+            set_override(resource_scope(name), OverrideKind::Ban { node: node_id(sim, from)? })
+        }
+        ["unban", name] => {
+            clear_overrides(state, resource_scope(name), |kind| matches!(kind, OverrideKind::Ban { .. }))?
+        }
+        ["stop", name] => set_override(resource_scope(name), OverrideKind::Stop),
+        ["unstop", name] => clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Stop)?,
+        ["maintenance", "begins"] => set_override(OverrideScope::Cluster, OverrideKind::Maintenance),
+        ["maintenance", "ends"] => {
+            clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Maintenance)?
+        }
+        ["maintenance", "of", name, "begins"] => set_override(resource_scope(name), OverrideKind::Maintenance),
+        ["maintenance", "of", name, "ends"] => {
+            clear_overrides(state, resource_scope(name), |kind| *kind == OverrideKind::Maintenance)?
+        }
+        ["fence", name] => set_override(node_scope(sim, name)?, OverrideKind::Fence),
+        ["cleanup"] => vec![Command::ClearFailures { resource: None, node: None, by }],
+        ["suspend"] => set_override(OverrideScope::Cluster, OverrideKind::Suspend),
+        ["resume"] => clear_overrides(state, OverrideScope::Cluster, |kind| *kind == OverrideKind::Suspend)?,
+        ["confirm", "the", "target"] => vec![Command::Confirm { leader: None, revision: target_revision(state)?, by }],
+        ["roll", "back"] => vec![Command::Rollback { from: target_revision(state)?, by, reason }],
+        ["release", "the", "hold"] => {
+            let hold = state.rollout.held.last().ok_or(ScriptError::NoHold)?;
+            vec![Command::ReleaseHold { revision: hold.revision.clone(), by }]
+        }
+        ["confirm", name, "is", "off"] => {
+            let node = node_id(sim, name)?;
+            let boot = joined_node(state, &node)?.incarnation.boot.clone();
+            vec![Command::ConfirmOff { node, boot, by, reason }]
+        }
+        ["trust", "devices", "of", name] => trust_all_levels(state, &node_id(sim, name)?)?,
+        _ => return Ok(None),
+    };
+    Ok(Some(commands))
+}
+
+/// Sends commands to the leader, as an operator would.
+pub(super) fn submit(sim: &mut Sim, commands: Vec<Command>) -> Result<(), ScriptError> {
+    if !sim.submit_as_operator(commands) {
+        return Err(ScriptError::NoQuorum);
+    }
+    Ok(())
+}
+
+/// Admits a machine with an empty disk under the name of this host, which must be off.
+pub(super) fn replace_machine(sim: &mut Sim, host: usize) -> Result<(), ScriptError> {
+    let node = sim.hosts[host].name.clone();
+    if sim.hosts[host].is_up || !sim.newest_state().is_vacant(&node) {
+        return Err(ScriptError::NotProvenOff);
+    }
+    let number = sim.newest_state().index.0;
+    let token = StoredToken {
+        secret_hash: Digest::default(),
+        role: StoredTokenRole::Node,
+        expires_ms: u64::MAX,
+        by: OPERATOR.to_owned(),
+        used_by: None,
+    };
+    let commands = vec![
+        Command::Vacate { node: node.clone() },
+        Command::PutToken { id: number, token },
+        Command::Admit { token: number, node, addresses: Vec::new(), port: 7443 },
+    ];
+    submit(sim, commands)?;
+    sim.replace_machine(host, number);
+    Ok(())
+}
+
+fn set_override(scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
+    vec![Command::SetOverride { scope, kind, by: OPERATOR.into(), reason: REASON.into(), expires_ms: None }]
+}
+
+fn clear_overrides(
+    state: &State,
+    scope: OverrideScope,
+    is_chosen: fn(&OverrideKind) -> bool,
+) -> Result<Vec<Command>, ScriptError> {
+    let mut commands = Vec::new();
+    for (id, entry) in state.overrides_of(&scope) {
+        if is_chosen(&entry.kind) {
+            commands.push(Command::ClearOverride { id, by: OPERATOR.into() });
+        }
+    }
+    if commands.is_empty() {
+        return Err(ScriptError::NoOverride);
+    }
+    Ok(commands)
+}
+
+fn trust_all_levels(state: &State, name: &NodeId) -> Result<Vec<Command>, ScriptError> {
+    let node = joined_node(state, name)?;
+    let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len());
+    let mut commands = Vec::new();
+    for level in 0..level_count as u32 {
+        if let Some(digest) = State::level_digest(node, level) {
+            commands.push(Command::Trust {
+                node: name.clone(),
+                level,
+                digest,
+                by: OPERATOR.into(),
+                reason: REASON.into(),
+            });
+        }
+    }
+    Ok(commands)
+}
+
+fn node_id(sim: &Sim, name: &str) -> Result<NodeId, ScriptError> {
+    Ok(sim.hosts[find_host(sim, name)?].name.clone())
+}
+
+fn node_scope(sim: &Sim, name: &str) -> Result<OverrideScope, ScriptError> {
+    Ok(OverrideScope::Node(node_id(sim, name)?))
+}
+
+fn resource_scope(name: &str) -> OverrideScope {
+    OverrideScope::Resource(name.into())
+}
+
+fn joined_node<'a>(state: &'a State, name: &NodeId) -> Result<&'a NodeState, ScriptError> {
+    state.nodes.get(name).ok_or(ScriptError::NeverJoined)
+}
+
+fn target_revision(state: &State) -> Result<Revision, ScriptError> {
+    Ok(state.target.as_ref().ok_or(ScriptError::NoTarget)?.revision.clone())
+}
