@@ -1,14 +1,14 @@
 //! The format of a heartbeat.
 //!
-//! Input → output: a [`Heartbeat`] and the cluster's key → a datagram → a [`Heartbeat`] again, or the reason why it is refused.
-//! Pure.
+//! [`HeartbeatCodec`] turns a [`Heartbeat`] into a signed datagram, and a datagram back into a [`Heartbeat`] or the
+//! reason why it is refused.
 //!
-//! Format: version (1 byte), payload (postcard: head, from version 3 on the sender's [`ReportedLogProgress`], then as many [`HeardEntry`]
-//! as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3 only if it was given a
-//! pace to send, which happens as soon as every member can read version 3.
+//! Format: version (1 byte), payload (postcard: header, from version 3 on the sender's [`ReportedLogProgress`], then as
+//! many [`HeardEntry`] as fit), HMAC-SHA256 of both (32 bytes). A node reads versions 2 and 3. It writes version 3 only
+//! if it was given a log progress to send, which happens as soon as every member can read version 3.
 //!
-//! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload is
-//! decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
+//! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload
+//! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
 
 use hafen_model::{BootId, Incarnation, NodeId};
 use ring::hmac;
@@ -61,13 +61,14 @@ pub struct HeardEntry {
     pub node: NodeId,
     /// `None`: the sender has not heard this node since the sender started.
     pub incarnation: Option<Incarnation>,
-    /// The highest [`Heartbeat::seq`] heard of that incarnation. For the node itself this number is a nonce: a sender that
-    /// echoes `seq` was alive after the node had sent it.
+    /// The highest [`Heartbeat::seq`] heard of that incarnation. For the node itself this number is a nonce: a sender
+    /// that echoes `seq` was alive after the node had sent it.
     pub seq: u64,
     /// How long ago the sender heard it, by the sender's clock. Without an incarnation: how long the sender has
     /// listened for it.
     pub age_ms: u32,
-    /// Only from a leader: the highest [`Heartbeat::seq`] of that incarnation that a majority has confirmed to have heard.
+    /// Only from a leader: the highest [`Heartbeat::seq`] of that incarnation that a majority has confirmed to have
+    /// heard.
     pub acknowledged: Option<u64>,
 }
 
@@ -155,9 +156,13 @@ impl HeartbeatCodec {
         let mut entries_written = 0;
         for heard in &beat.heard {
             let previous_len = bytes.len();
-            let incarnation = heard.incarnation.as_ref().map(to_wire);
-            let (node, acknowledged) = (heard.node.clone(), heard.acknowledged);
-            let wire = WireHeard { node, incarnation, seq: heard.seq, age_ms: heard.age_ms, acknowledged };
+            let wire = WireHeard {
+                node: heard.node.clone(),
+                incarnation: heard.incarnation.as_ref().map(to_wire),
+                seq: heard.seq,
+                age_ms: heard.age_ms,
+                acknowledged: heard.acknowledged,
+            };
             append(&mut bytes, &wire);
             if bytes.len() + MAC_BYTES > MAX_DATAGRAM_BYTES {
                 bytes.truncate(previous_len);
@@ -184,11 +189,7 @@ impl HeartbeatCodec {
 
     /// Verifies and decodes a datagram. Accepts any bytes as input.
     pub fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
-        let Some((signed, mac)) =
-            datagram.len().checked_sub(MAC_BYTES).and_then(|mac_start| datagram.split_at_checked(mac_start))
-        else {
-            return Err(HeartbeatRefusal::TooShort);
-        };
+        let (signed, mac) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
         let (version, payload) = signed.split_first().ok_or(HeartbeatRefusal::TooShort)?;
         let has_progress = match *version {
             VERSION_WITHOUT_PROGRESS => false,
@@ -196,29 +197,27 @@ impl HeartbeatCodec {
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
         hmac::verify(&self.key, signed, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
-        let (header, mut rest) =
-            postcard::take_from_bytes::<WireHeader>(payload).map_err(|_| HeartbeatRefusal::Malformed)?;
+        let mut rest = payload;
+        let header: WireHeader = take(&mut rest)?;
         if header.cluster_id != self.cluster_id {
             return Err(HeartbeatRefusal::OtherCluster);
         }
-        let mut log_progress = None;
-        if has_progress {
-            let (decoded, remaining) =
-                postcard::take_from_bytes::<ReportedLogProgress>(rest).map_err(|_| HeartbeatRefusal::Malformed)?;
-            (log_progress, rest) = (Some(decoded), remaining);
-        }
+        let log_progress = if has_progress { Some(take(&mut rest)?) } else { None };
         let mut heard = Vec::new();
         while !rest.is_empty() {
-            let (entry, remaining) =
-                postcard::take_from_bytes::<WireHeard>(rest).map_err(|_| HeartbeatRefusal::Malformed)?;
-            let incarnation = entry.incarnation.clone().map(from_wire);
-            let WireHeard { node, seq, age_ms, acknowledged, .. } = entry;
-            heard.push(HeardEntry { node, incarnation, seq, age_ms, acknowledged });
-            rest = remaining;
+            let WireHeard { node, incarnation, seq, age_ms, acknowledged } = take(&mut rest)?;
+            heard.push(HeardEntry { node, incarnation: incarnation.map(from_wire), seq, age_ms, acknowledged });
         }
         let incarnation = from_wire(header.incarnation);
         Ok(Heartbeat { from: header.from, incarnation, seq: header.seq, link: header.link, log_progress, heard })
     }
+}
+
+/// Decodes one value from the beginning of `bytes`, and advances them past it.
+fn take<'a, T: Deserialize<'a>>(bytes: &mut &'a [u8]) -> Result<T, HeartbeatRefusal> {
+    let (value, rest) = postcard::take_from_bytes(bytes).map_err(|_| HeartbeatRefusal::Malformed)?;
+    *bytes = rest;
+    Ok(value)
 }
 
 fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {

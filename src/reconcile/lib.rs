@@ -140,8 +140,8 @@ pub enum Event {
     LeaseRenewed {
         sent_at: Duration,
     },
-    /// A majority has confirmed that this node leads in this term, in a round that began at `started_at`. `heartbeats`: the
-    /// newest heartbeat of each node that had arrived before the round began.
+    /// A majority has confirmed that this node leads in this term, in a round that began at `started_at`. `heartbeats`:
+    /// the newest heartbeat of each node that had arrived before the round began.
     LeadershipConfirmed {
         term: u64,
         started_at: Duration,

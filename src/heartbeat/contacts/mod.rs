@@ -1,7 +1,8 @@
 //! When each peer was last heard: by this node, and by the other nodes according to their reports.
 //!
-//! Input → output: verified beats and their arrival times → [`HeartbeatContacts`], a snapshot that decisions are based on, and
-//! the list that this node sends to the others ([`HeartbeatTable::heard_entries`]). Pure: time is an argument (of the boot clock).
+//! Input: verified beats and their arrival times. Output: [`HeartbeatContacts`], a snapshot that decisions are based
+//! on, and the list that this node sends to the others ([`HeartbeatTable::heard_entries`]). The module has no clock:
+//! every time is an argument, read from the boot clock.
 //!
 //! Invariants: a beat counts once per link, and never after a later beat of the same incarnation; beats of an older
 //! incarnation of a boot are refused. Several boots with the same node name are kept apart, because two at a time mean
@@ -73,7 +74,7 @@ pub struct BootContact {
     pub seq: u64,
     /// The highest sequence number of *this daemon* that the boot echoed. The boot was alive after that beat was sent.
     pub echoed_seq: Option<u64>,
-    /// The pace that its newest beat reported, and when that beat arrived.
+    /// The log progress that its newest beat reported, and when that beat arrived.
     pub log_progress: Option<(ReportedLogProgress, Duration)>,
     seq_by_link: BTreeMap<u8, u64>,
 }
@@ -124,16 +125,18 @@ impl HeartbeatContacts {
     pub fn silent_for(&self, node: &NodeId, boot: &BootId) -> Option<Duration> {
         let contact = self.peers.get(node)?;
         let last_heard = contact.boot(boot).map_or(contact.listening_since, |boot| boot.last_heard);
-        Some(self.as_of.saturating_sub(last_heard.max(self.listening_since)))
+        Some(self.silence_since(last_heard))
     }
 
     /// The newest beat of every peer that was heard. A leader collects confirmations for these beats.
     pub fn newest_beats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
-        let newest_beat = |(name, contact): (&NodeId, &HeartbeatContact)| {
-            let current = contact.current_boot()?;
-            Some((name.clone(), (current.incarnation.clone(), current.seq)))
-        };
-        self.peers.iter().filter_map(newest_beat).collect()
+        let mut beats = BTreeMap::new();
+        for (name, contact) in &self.peers {
+            if let Some(current) = contact.current_boot() {
+                beats.insert(name.clone(), (current.incarnation.clone(), current.seq));
+            }
+        }
+        beats
     }
 
     /// The current boot of this node, and of every peer that was heard.
@@ -164,21 +167,56 @@ pub struct LocalLogProgress {
     pub is_leader: bool,
 }
 
+impl LocalLogProgress {
+    /// What a beat that is sent at `now` reports.
+    pub fn to_report(self, now: Duration, wall_ms: u64) -> ReportedLogProgress {
+        ReportedLogProgress {
+            applied: self.applied_index,
+            leaderless_ms: self.leaderless_since.map_or(0, |since| saturating_ms(now.saturating_sub(since))),
+            proposals_stalled_ms: self
+                .proposals_stalled_since
+                .map_or(0, |since| saturating_ms(now.saturating_sub(since))),
+            leads: self.is_leader,
+            wall_ms,
+        }
+    }
+}
+
+impl ReportedLogProgress {
+    /// What the sender would report if nothing had changed during this time.
+    pub fn after(mut self, elapsed: Duration) -> Self {
+        let elapsed_ms = saturating_ms(elapsed);
+        // 0 means that the sender does not have the problem.
+        if self.leaderless_ms > 0 {
+            self.leaderless_ms = self.leaderless_ms.saturating_add(elapsed_ms);
+        }
+        if self.proposals_stalled_ms > 0 {
+            self.proposals_stalled_ms = self.proposals_stalled_ms.saturating_add(elapsed_ms);
+        }
+        self.wall_ms = self.wall_ms.saturating_add(elapsed_ms.into());
+        self
+    }
+}
+
+fn saturating_ms(duration: Duration) -> u32 {
+    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
+}
+
 /// The table behind [`HeartbeatContacts`]. The heartbeat thread maintains it.
 #[derive(Debug, Clone)]
 pub struct HeartbeatTable {
     contacts: HeartbeatContacts,
     stall_after: Duration,
     was_stalled: bool,
-    /// The position at which the next list of [`HeartbeatTable::heard_entries`] begins. If the list does not fit into one beat, this
-    /// lets every entry have its turn.
+    /// The position at which the next list of [`HeartbeatTable::heard_entries`] begins. If the list does not fit into
+    /// one beat, this lets every entry have its turn.
     rotation_offset: usize,
     change_count: u64,
     /// The numbers and sending times of the newest beats.
     sent_at: VecDeque<(u64, Duration)>,
     /// Only on the leader: which beat of each node to acknowledge.
     acks: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// The pace that the next beats report about this node. None: they report none, as in the previous release.
+    /// The log progress that the next beats report about this node. None: they report none, as in the previous release.
     log_progress: Option<LocalLogProgress>,
 }
 
@@ -201,15 +239,14 @@ impl HeartbeatTable {
             lease_start: None,
             refused_counts: BTreeMap::new(),
         };
-        let (sent_at, acks) = (VecDeque::new(), BTreeMap::new());
         Self {
             contacts,
             stall_after,
             was_stalled: false,
             rotation_offset: 0,
             change_count: 0,
-            sent_at,
-            acks,
+            sent_at: VecDeque::new(),
+            acks: BTreeMap::new(),
             log_progress: None,
         }
     }
@@ -250,32 +287,37 @@ impl HeartbeatTable {
         self.was_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_after;
     }
 
-    /// Processes a verified beat that arrived at `now`. Call it between [`HeartbeatTable::begin_receive`] and [`HeartbeatTable::finish_receive`].
+    /// Processes a verified beat that arrived at `now`. Call it between [`Self::begin_receive`] and
+    /// [`Self::finish_receive`].
     pub fn accept(&mut self, beat: &Heartbeat, now: Duration) -> Result<(), HeartbeatRefusal> {
-        let local = (&self.contacts.local_node, &self.contacts.incarnation, self.contacts.last_sent_seq);
-        if &beat.from == local.0 {
+        let HeartbeatContacts { local_node, incarnation, last_sent_seq, peers, lease_start, .. } = &mut self.contacts;
+        if beat.from == *local_node {
             return Err(HeartbeatRefusal::OwnName);
         }
-        let peers = &mut self.contacts.peers;
-        // Keep the peer's report about this node too: a peer that hears nobody has not heard this node either.
-        let is_known_node = |node: &NodeId| node == local.0 || peers.contains_key(node);
-        let peer_reports = beat.heard.iter().filter(|heard| heard.node != beat.from && is_known_node(&heard.node));
-        let peer_reports: Vec<&HeardEntry> = peer_reports.collect();
+        let mut peer_reports = Vec::new();
+        for heard in &beat.heard {
+            // Keep the peer's report about this node too: a peer that hears nobody has not heard this node either.
+            if heard.node != beat.from && (heard.node == *local_node || peers.contains_key(&heard.node)) {
+                peer_reports.push(heard);
+            }
+        }
         let contact = peers.get_mut(&beat.from).ok_or(HeartbeatRefusal::UnknownSender)?;
         let freshness = contact.record_beat(beat, now)?;
         let boot = &mut contact.boots[0];
         let was_proven = boot.echoed_seq.is_some();
-        let echo = beat.heard.iter().find(|heard| &heard.node == local.0);
         // Ignore a number that was never sent: it would prove that the peer is alive in the future.
-        if let Some(echo) = echo.filter(|echo| echo.incarnation.as_ref() == Some(local.1) && echo.seq <= local.2) {
+        if let Some(echo) = beat.heard.iter().find(|heard| heard.node == *local_node)
+            && echo.incarnation.as_ref() == Some(incarnation)
+            && echo.seq <= *last_sent_seq
+        {
             boot.echoed_seq = boot.echoed_seq.max(Some(echo.seq));
-            // The lease starts when that beat was sent, however long the acknowledgement took to arrive.
-            let send_time_of =
-                |seq: u64| self.sent_at.iter().find(|(send_time_of, _)| *send_time_of == seq).map(|(_, time)| *time);
-            let lease_start = echo.acknowledged.and_then(send_time_of);
-            let from_receipt = planted(Planted::LeaseFromReceipt);
-            let lease_start = lease_start.map(|sent_at| if from_receipt { now } else { sent_at });
-            self.contacts.lease_start = self.contacts.lease_start.max(lease_start);
+            // The lease starts when the acknowledged beat was sent, however long the acknowledgement took to arrive.
+            if let Some(acknowledged) = echo.acknowledged
+                && let Some((_, sent_at)) = self.sent_at.iter().find(|(seq, _)| *seq == acknowledged)
+            {
+                let start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
+                *lease_start = Option::max(*lease_start, Some(start));
+            }
         }
         let is_first_proof = !was_proven && boot.echoed_seq.is_some();
         if freshness == BeatFreshness::NewIncarnation || is_first_proof {
@@ -300,7 +342,8 @@ impl HeartbeatTable {
             self.contacts.listening_since = now;
             self.change_count += 1;
         }
-        let (link_timeout, listening_since) = (self.contacts.link_timeout(), self.contacts.listening_since);
+        let link_timeout = self.contacts.link_timeout();
+        let listening_since = self.contacts.listening_since;
         for contact in self.contacts.peers.values_mut() {
             let listening_start = contact.listening_since.max(listening_since);
             for link in &mut contact.links {
@@ -332,52 +375,23 @@ impl HeartbeatTable {
         self.acks = acks;
     }
 
-    /// Sets the pace that this node reports, from its next beat on. None: some member cannot read it.
+    /// Sets the log progress that this node reports, from its next beat on. None: some member cannot read it.
     pub fn set_log_progress(&mut self, progress: Option<LocalLogProgress>) {
         self.log_progress = progress;
     }
 
-    /// The pace that a beat sent at `now` reports.
+    /// The log progress that a beat sent at `now` reports.
     pub fn log_progress_at(&self, now: Duration, wall_ms: u64) -> Option<ReportedLogProgress> {
-        let elapsed_ms = |since: Option<Duration>| {
-            let since = since.map_or(Duration::ZERO, |since| now.saturating_sub(since));
-            u32::try_from(since.as_millis()).unwrap_or(u32::MAX)
-        };
-        let local = self.log_progress?;
-        let (leaderless_ms, proposals_stalled_ms) =
-            (elapsed_ms(local.leaderless_since), elapsed_ms(local.proposals_stalled_since));
-        Some(ReportedLogProgress {
-            applied: local.applied_index,
-            leaderless_ms,
-            proposals_stalled_ms,
-            leads: local.is_leader,
-            wall_ms,
-        })
+        Some(self.log_progress?.to_report(now, wall_ms))
     }
 
     /// The list for the next beat: silent peers first, because those matter most, then the others in turn.
     pub fn heard_entries(&self) -> Vec<HeardEntry> {
         let contacts = &self.contacts;
-        let heard_entry = |(node, contact): (&NodeId, &HeartbeatContact)| {
-            let current = contact.current_boot();
-            let heard_at =
-                current.map_or(contact.listening_since, |boot| boot.last_heard).max(contacts.listening_since);
-            let age_ms = contacts.as_of.saturating_sub(heard_at).as_millis();
-            let ack = self
-                .acks
-                .get(node)
-                .filter(|(incarnation, _)| current.is_some_and(|boot| boot.incarnation == *incarnation));
-            HeardEntry {
-                acknowledged: ack.map(|(_, seq)| *seq),
-                node: node.clone(),
-                incarnation: current.map(|boot| boot.incarnation.clone()),
-                seq: current.map_or(0, |boot| boot.seq),
-                age_ms: u32::try_from(age_ms).unwrap_or(u32::MAX),
-            }
-        };
+        let all_entries = contacts.peers.iter().map(|(node, contact)| self.heard_entry(node, contact));
         let silent_after_ms = (contacts.interval * 2).as_millis();
         let (mut entries, mut recently_heard): (Vec<HeardEntry>, Vec<HeardEntry>) =
-            contacts.peers.iter().map(heard_entry).partition(|heard| u128::from(heard.age_ms) > silent_after_ms);
+            all_entries.partition(|heard| u128::from(heard.age_ms) > silent_after_ms);
         for part in [&mut entries, &mut recently_heard] {
             let offset = self.rotation_offset.checked_rem(part.len()).unwrap_or(0);
             part.rotate_left(offset);
@@ -386,7 +400,21 @@ impl HeartbeatTable {
         entries
     }
 
-    /// Notes how many entries of [`HeartbeatTable::heard_entries`] the last beat contained. The next list begins after them.
+    fn heard_entry(&self, node: &NodeId, contact: &HeartbeatContact) -> HeardEntry {
+        let node = node.clone();
+        let Some(boot) = contact.current_boot() else {
+            let age_ms = saturating_ms(self.contacts.silence_since(contact.listening_since));
+            return HeardEntry { node, incarnation: None, seq: 0, age_ms, acknowledged: None };
+        };
+        let acknowledged = match self.acks.get(&node) {
+            Some((incarnation, seq)) if *incarnation == boot.incarnation => Some(*seq),
+            Some(_) | None => None,
+        };
+        let age_ms = saturating_ms(self.contacts.silence_since(boot.last_heard));
+        HeardEntry { node, incarnation: Some(boot.incarnation.clone()), seq: boot.seq, age_ms, acknowledged }
+    }
+
+    /// Records how many entries of [`Self::heard_entries`] the last beat contained. The next list begins after them.
     pub fn advance_rotation(&mut self, entries_written: usize) {
         self.rotation_offset = if entries_written < self.contacts.peers.len() {
             self.rotation_offset.wrapping_add(entries_written)
@@ -426,22 +454,17 @@ impl HeartbeatContact {
             Some(boot) if beat.seq <= boot.seq => BeatFreshness::Overtaken,
             Some(_) => BeatFreshness::Newer,
         };
-        let mut boot = match index {
-            Some(index) if freshness != BeatFreshness::NewIncarnation => self.boots.remove(index),
-            Some(_) | None => {
-                if let Some(index) = index {
-                    self.boots.remove(index);
-                }
-                BootContact {
-                    incarnation: beat.incarnation.clone(),
-                    first_heard: now,
-                    last_heard: now,
-                    seq: beat.seq,
-                    echoed_seq: None,
-                    log_progress: None,
-                    seq_by_link: BTreeMap::new(),
-                }
-            }
+        let mut boot = match index.map(|index| self.boots.remove(index)) {
+            Some(known) if freshness != BeatFreshness::NewIncarnation => known,
+            Some(_) | None => BootContact {
+                incarnation: beat.incarnation.clone(),
+                first_heard: now,
+                last_heard: now,
+                seq: beat.seq,
+                echoed_seq: None,
+                log_progress: None,
+                seq_by_link: BTreeMap::new(),
+            },
         };
         if freshness != BeatFreshness::Overtaken {
             boot.log_progress = beat.log_progress.map(|progress| (progress, now));

@@ -4,8 +4,8 @@
 //! the definitions with which the instances were started. It takes these from the last state in which this boot still
 //! counted. It reports nothing, because the log would refuse its reports.
 //!
-//! A daemon that *starts* on a fenced boot does not know what this boot was allowed to run, so it may not stop anything.
-//! It probes each resource once and shows operators what it has found. They must reboot the machine.
+//! A daemon that *starts* on a fenced boot does not know what this boot was allowed to run, so it may not stop
+//! anything. It probes each resource once and shows operators what it has found. They must reboot the machine.
 
 use crate::OpId;
 use crate::agent_call::AgentCall;

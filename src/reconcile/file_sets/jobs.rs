@@ -83,7 +83,8 @@ impl JobInputs {
 }
 
 impl FinishedJob {
-    /// Whether the result of this job, which had the current stamp, still counts. `record` is this node's agreed report.
+    /// Whether the result of this job, which had the current stamp, still counts. `record` is this node's agreed
+    /// report.
     pub fn is_valid(&self, cx: &Context, current: &JobInputs, record: Option<&FileReportRecord>) -> bool {
         if self.has_awaited_claim_ended(cx) {
             return false;

@@ -204,7 +204,8 @@ impl Member<'_> {
 
     /// How long this boot has not been heard. None: this daemon has never heard it.
     fn silence(&self) -> Option<Duration> {
-        // A leader always hears itself. It may have been elected while it was suspect, and no other node could clear it.
+        // A leader always hears itself. It may have been elected while it was suspect, and no other node could clear
+        // it.
         if self.name == self.cx.node() {
             return Some(Duration::ZERO);
         }

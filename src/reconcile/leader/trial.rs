@@ -1,8 +1,8 @@
 //! Whether a commit on trial is healthy. Only the leader decides this.
 //!
 //! Input: the newest state, the plan's verdict about every instance, and the time. Output: `TargetRan`, `Confirm`,
-//! `Overdue`, `RollbackRefused`, or nothing yet. What follows is decided when the command is applied (`state::rollout`).
-//! So it happens once, even if the leader changes.
+//! `Overdue`, `RollbackRefused`, or nothing yet. What follows is decided when the command is applied
+//! (`state::rollout`). So it happens once, even if the leader changes.
 //!
 //! A commit that a maintenance keeps from taking effect is neither confirmed nor rolled back for that: its trial waits.
 

@@ -1,8 +1,8 @@
 //! Which nodes keep up with the log. Heartbeats alone do not show that, because the log comes over TCP.
 //!
-//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: the nodes that
-//! have fallen behind, since when and why ([`Lag`]); for the leader, which of them count as lost; and whether this node
-//! itself does.
+//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: the nodes
+//! that have fallen behind, since when and why ([`Lag`]); for the leader, which of them count as lost; and whether this
+//! node itself does.
 //!
 //! A node is compared with what more than half of the voters had applied some time ago. So an idle log is no lag, and
 //! neither is a follower that is a moment behind. Nothing is counted while no majority follows one leader: then the
@@ -74,26 +74,12 @@ impl ProgressSnapshot {
                 age: table.silence_since(boot.last_heard),
                 progress: boot
                     .log_progress
-                    .map(|(progress, heard_at)| extrapolate(progress, table.as_of.saturating_sub(heard_at))),
+                    .map(|(progress, heard_at)| progress.after(table.as_of.saturating_sub(heard_at))),
             };
             peers.insert(name.clone(), peer);
         }
         Self { peers, majority_ack_age }
     }
-}
-
-/// What a peer would report now if nothing had changed since a report of this age.
-fn extrapolate(mut progress: ReportedLogProgress, age: Duration) -> ReportedLogProgress {
-    let age_ms = saturating_ms(age);
-    // 0 means that the peer does not have the problem.
-    if progress.leaderless_ms > 0 {
-        progress.leaderless_ms = progress.leaderless_ms.saturating_add(age_ms);
-    }
-    if progress.proposals_stalled_ms > 0 {
-        progress.proposals_stalled_ms = progress.proposals_stalled_ms.saturating_add(age_ms);
-    }
-    progress.wall_ms = progress.wall_ms.saturating_add(age_ms.into());
-    progress
 }
 
 /// Why a node does not keep up.
@@ -402,14 +388,7 @@ impl LogProgressTracker {
         if name != cx.node() {
             return self.heard_peer(cx, name)?.progress;
         }
-        let own = self.own_progress(cx)?;
-        Some(ReportedLogProgress {
-            applied: own.applied_index,
-            leaderless_ms: own.leaderless_since.map_or(0, |since| saturating_ms(cx.elapsed(since))),
-            proposals_stalled_ms: own.proposals_stalled_since.map_or(0, |since| saturating_ms(cx.elapsed(since))),
-            leads: own.is_leader,
-            wall_ms: cx.wall_ms,
-        })
+        Some(self.own_progress(cx)?.to_report(cx.now, cx.wall_ms))
     }
 
     fn applied_index(&self, cx: &Context, name: &NodeId) -> Option<u64> {
@@ -495,10 +474,6 @@ fn reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64>
 
 fn port_of(cx: &Context, node: &NodeId) -> u16 {
     cx.state.admitted.get(node).map_or(0, |admitted| admitted.port)
-}
-
-fn saturating_ms(duration: Duration) -> u32 {
-    u32::try_from(duration.as_millis()).unwrap_or(u32::MAX)
 }
 
 /// A time in its largest useful unit.

@@ -131,8 +131,8 @@ impl ClaimOps {
         cx.elapsed(failing_since) < op.timeout
     }
 
-    /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the instance
-    /// stopped.
+    /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the
+    /// instance stopped.
     fn finish_stop(&mut self, cx: &Context, finished: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
         let FinishedOp { key, op, claim, outcome } = finished;
         let stop_succeeded = !op.is_verifying_stop() && outcome.succeeded(ActionKind::Stop);

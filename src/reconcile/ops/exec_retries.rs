@@ -1,7 +1,7 @@
 //! Operations that could not be run. They are tried again until their time-out has passed.
 //!
-//! Input: results with [`hafen_model::ExecStatus::NotRun`]. Output: since when an operation cannot be run, and until when
-//! its instance waits for the next try.
+//! Input: results with [`hafen_model::ExecStatus::NotRun`]. Output: since when an operation cannot be run, and until
+//! when its instance waits for the next try.
 
 use crate::context::Context;
 use crate::problems::Problem;

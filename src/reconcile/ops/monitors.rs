@@ -1,7 +1,7 @@
 //! The recurring monitors of running instances.
 //!
-//! An instance may have a second monitor that checks more deeply and runs less often. Only one of the two runs at a time. The
-//! deep one sees all that the usual one sees, so it counts as a run of both.
+//! An instance may have a second monitor that checks more deeply and runs less often. Only one of the two runs at a
+//! time. The deep one sees all that the usual one sees, so it counts as a run of both.
 
 use crate::Effect;
 use crate::agent_call::{monitor_depths, monitor_for_role};

@@ -25,7 +25,8 @@ use std::time::Duration;
 const TARGET_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause between two probes of the source.
 const SOURCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many guests leave a node at once. They share one link, and a busy guest that gets too little of it never arrives.
+/// How many guests leave a node at once. They share one link, and a busy guest that gets too little of it never
+/// arrives.
 const MAX_CONCURRENT_MIGRATIONS: usize = 2;
 
 /// The instances that must migrate away from this node.
