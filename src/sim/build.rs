@@ -5,7 +5,7 @@ use hafen_model::*;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A spec under construction. Each call adds one thing.
+/// A spec under construction. Each call adds one document.
 #[derive(Debug, Clone)]
 pub struct SimSpecBuilder {
     pub spec: Spec,
@@ -17,10 +17,14 @@ impl SimSpecBuilder {
         let mut spec = Spec::new(Cluster::new("test"));
         spec.cluster.fencing.max_fences = 3;
         let mut builder = Self { spec };
-        for node in nodes {
-            builder.node(node, NodeRole::Voter);
-        }
+        builder.nodes(nodes, NodeRole::Voter);
         builder
+    }
+
+    pub fn nodes(&mut self, names: &[&str], role: NodeRole) {
+        for name in names {
+            self.node(name, role);
+        }
     }
 
     pub fn node(&mut self, name: &str, role: NodeRole) -> &mut NodeDefinition {
@@ -32,7 +36,7 @@ impl SimSpecBuilder {
         };
         self.device(&device);
         self.spec.nodes.insert(name.into(), node);
-        self.spec.nodes.get_mut(name).expect("it was just put there")
+        self.spec.nodes.get_mut(name).expect("it was inserted above")
     }
 
     fn device(&mut self, name: &DeviceId) {
@@ -42,7 +46,9 @@ impl SimSpecBuilder {
     /// Gives a node this number of fencing levels with one device each, or one level with this number of devices.
     pub fn set_fencing_levels(&mut self, node: &str, count: usize, in_one_level: bool) {
         let names: Vec<DeviceId> = (1..=count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
-        names.iter().for_each(|name| self.device(name));
+        for name in &names {
+            self.device(name);
+        }
         if let Some(node) = self.spec.nodes.get_mut(node) {
             node.fencing = if in_one_level { vec![names] } else { names.into_iter().map(|name| vec![name]).collect() };
         }
@@ -70,11 +76,13 @@ impl SimSpecBuilder {
             ..Resource::new(AgentRef::Ocf { provider: "pacemaker".into(), name: "Dummy".into() })
         };
         self.spec.resources.insert(name.into(), resource);
-        self.spec.resources.get_mut(name).expect("it was just put there")
+        self.spec.resources.get_mut(name).expect("it was inserted above")
     }
 
     pub fn resources(&mut self, names: &[&str]) {
-        names.iter().for_each(|name| _ = self.resource(name));
+        for name in names {
+            self.resource(name);
+        }
     }
 
     pub fn group(&mut self, name: &str, members: &[&str]) {
@@ -84,25 +92,21 @@ impl SimSpecBuilder {
 
     pub fn add_clone(&mut self, name: &str, resource: &str) -> &mut hafen_model::CloneSpec {
         self.spec.clones.insert(name.into(), hafen_model::CloneSpec::new(resource));
-        self.spec.clones.get_mut(name).expect("it was just put there")
+        self.spec.clones.get_mut(name).expect("it was inserted above")
     }
 
     /// Orders `first` before `then`. Each is the name of a resource, which means its start, or `name.Promote`.
     pub fn order(&mut self, first: &str, then: &str) -> &mut Order {
-        let parse_end = |text: &str| match text.strip_suffix(".Promote") {
-            Some(name) => OrderEnd { resource: name.into(), action: OrderAction::Promote },
-            None => OrderEnd { resource: text.into(), action: OrderAction::Start },
-        };
         let name = format!("{first}-{then}");
-        self.spec.orders.insert(name.clone(), Order::new(parse_end(first), parse_end(then)));
-        self.spec.orders.get_mut(&name).expect("it was just put there")
+        self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
+        self.spec.orders.get_mut(&name).expect("it was inserted above")
     }
 
     pub fn colocate(&mut self, resource: &str, with: &str, strength: Strength, weight: u32) -> &mut Colocation {
         let colocation = Colocation { strength, weight, ..Colocation::new(resource, with) };
         let name = format!("{resource}-with-{with}");
         self.spec.colocations.insert(name.clone(), colocation);
-        self.spec.colocations.get_mut(&name).expect("it was just put there")
+        self.spec.colocations.get_mut(&name).expect("it was inserted above")
     }
 
     pub fn locate(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) {
@@ -110,5 +114,12 @@ impl SimSpecBuilder {
         let location = Location { strength, weight, ..Location::new(resource, nodes) };
         let name = format!("{resource}-{node}-{}", self.spec.locations.len());
         self.spec.locations.insert(name, location);
+    }
+}
+
+fn parse_order_end(text: &str) -> OrderEnd {
+    match text.strip_suffix(".Promote") {
+        Some(name) => OrderEnd { resource: name.into(), action: OrderAction::Promote },
+        None => OrderEnd { resource: text.into(), action: OrderAction::Start },
     }
 }

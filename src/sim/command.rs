@@ -2,7 +2,7 @@
 //!
 //! This file and `main.rs` are the only ones of this crate that use threads, clocks and files.
 
-use crate::{RunResult, RunStats, Schedule, TraceLevel, Violation};
+use crate::{RunStats, Schedule, TraceLevel, Violation};
 #[cfg(feature = "mutants")]
 use hafen_model::planted::Planted;
 use std::io::Write;
@@ -142,8 +142,12 @@ fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violatio
 fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<SimOutcome, CommandError> {
     let jobs = jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
     let end = from.saturating_add(seeds);
-    let (next_seed, passed_count, failing_seed) = (AtomicU64::new(from), AtomicU64::new(0), AtomicU64::new(u64::MAX));
-    let (faults, entries, fences) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let next_seed = AtomicU64::new(from);
+    let passed_count = AtomicU64::new(0);
+    let failing_seed = AtomicU64::new(u64::MAX);
+    let faults = AtomicU64::new(0);
+    let entries = AtomicU64::new(0);
+    let fences = AtomicU64::new(0);
     let started_at = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..jobs {
@@ -181,8 +185,8 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
     let seconds = started_at.elapsed().as_secs_f64();
     let passed_count = passed_count.into_inner();
     let text = format!(
-        "{passed_count} schedules from seed {from} in {seconds:.0} s ({:.0} a second and thread): {} faults, {} entries, {} \
-         fencing attempts\n",
+        "{passed_count} schedules from seed {from} in {seconds:.0} s ({:.0} a second and thread): {} faults, \
+         {} entries, {} fencing attempts\n",
         passed_count as f64 / seconds / jobs as f64,
         faults.into_inner(),
         entries.into_inner(),
@@ -196,19 +200,25 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
     let schedule = Schedule::from_seed(failing_seed);
     match run_seed(failing_seed) {
         Ok(_) => eprintln!("seed {failing_seed} failed, but not again: the simulation is not deterministic"),
-        Err(Some(violation)) => {
+        Err(SeedFailure::Violation(violation)) => {
             eprintln!("seed {failing_seed}: {violation}");
             print_minimal_faults(program, &schedule, &violation);
         }
-        Err(None) => eprintln!("seed {failing_seed} panicked: {program} replay {failing_seed}"),
+        Err(SeedFailure::Panic) => eprintln!("seed {failing_seed} panicked: {program} replay {failing_seed}"),
     }
     Ok(SimOutcome::Failed)
 }
 
-/// Runs one seed. `Err(None)` means that the code panicked.
-fn run_seed(seed: u64) -> Result<RunStats, Option<Violation>> {
-    let verdict: std::thread::Result<RunResult> = std::panic::catch_unwind(|| crate::run(&Schedule::from_seed(seed)));
-    verdict.map_err(|_| None)?.map_err(Some)
+enum SeedFailure {
+    Violation(Violation),
+    Panic,
+}
+
+fn run_seed(seed: u64) -> Result<RunStats, SeedFailure> {
+    match std::panic::catch_unwind(|| crate::run(&Schedule::from_seed(seed))) {
+        Ok(result) => result.map_err(SeedFailure::Violation),
+        Err(_) => Err(SeedFailure::Panic),
+    }
 }
 
 fn print(text: &str) -> std::io::Result<()> {
@@ -236,48 +246,61 @@ fn run_scripts(files: &[PathBuf]) -> Result<SimOutcome, CommandError> {
 #[cfg(feature = "mutants")]
 fn planted_fault_parser() -> impl clap::builder::TypedValueParser<Value = Planted> {
     use clap::builder::{PossibleValuesParser, TypedValueParser};
-    let faults = || crate::mutants::EXPECTED_VIOLATIONS.iter().map(|(fault, _)| *fault);
-    let names = PossibleValuesParser::new(faults().map(Planted::name));
-    names.try_map(move |name| faults().find(|fault| fault.name() == name).ok_or("there is no such fault"))
+    let names = PossibleValuesParser::new(planted_faults().map(Planted::name));
+    names.try_map(|name| planted_faults().find(|fault| fault.name() == name).ok_or("there is no such fault"))
+}
+
+#[cfg(feature = "mutants")]
+fn planted_faults() -> impl Iterator<Item = Planted> {
+    crate::mutants::EXPECTED_VIOLATIONS.iter().map(|(fault, _)| *fault)
 }
 
 /// Tests the checks of the simulation. First all seeds must pass without a planted fault. Then the right check must
 /// find each planted fault within these seeds; otherwise the checks have a gap.
 #[cfg(feature = "mutants")]
 fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
-    use std::sync::atomic::{AtomicBool, AtomicUsize};
-    let result = run_seeds(program, seeds, 1, None)?;
-    if result != SimOutcome::Passed {
-        return Ok(result);
+    let mut outcome = run_seeds(program, seeds, 1, None)?;
+    if outcome != SimOutcome::Passed {
+        return Ok(outcome);
     }
-    let is_chosen = |fault: &Planted| only.is_empty() || only.contains(fault);
-    let faults: Vec<_> = crate::mutants::EXPECTED_VIOLATIONS.iter().filter(|(fault, _)| is_chosen(fault)).collect();
-    let (next_index, any_missed) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let search = || {
-        while let Some((fault, expected)) = faults.get(next_index.fetch_add(1, Ordering::Relaxed)) {
-            let detection = crate::mutants::detect_mutant(*fault, expected, seeds);
-            if !detection.as_ref().is_some_and(|detection| detection.is_expected) {
-                any_missed.store(true, Ordering::Relaxed);
-            }
-            let line = match detection {
-                Some(detection) if detection.is_expected => {
-                    format!("{fault:?}: seed {}, {}", detection.seed, detection.invariant)
-                }
-                Some(detection) => format!(
-                    "{fault:?}: seed {}, but {} and none of {expected:?}: {}",
-                    detection.seed, detection.invariant, detection.message
-                ),
-                None => format!("{fault:?}: NOT FOUND within {seeds} seeds"),
-            };
-            print(&(line + "\n"))?;
-        }
-        Ok(())
-    };
+    let next_index = AtomicU64::new(0);
     let jobs = std::thread::available_parallelism().map_or(1, usize::from);
-    let results: Vec<Result<(), CommandError>> = std::thread::scope(|scope| {
-        let threads: Vec<_> = (0..jobs).map(|_| scope.spawn(search)).collect();
-        threads.into_iter().map(|thread| thread.join().expect("a search ends")).collect()
+    let results: Vec<_> = std::thread::scope(|scope| {
+        let threads: Vec<_> = (0..jobs).map(|_| scope.spawn(|| search_mutants(&next_index, seeds, only))).collect();
+        threads.into_iter().map(|thread| thread.join().expect("a search does not panic")).collect()
     });
-    results.into_iter().collect::<Result<Vec<()>, CommandError>>()?;
-    Ok(if any_missed.into_inner() { SimOutcome::Failed } else { SimOutcome::Passed })
+    for result in results {
+        if result? == SimOutcome::Failed {
+            outcome = SimOutcome::Failed;
+        }
+    }
+    Ok(outcome)
+}
+
+/// The work of one thread: takes the next planted fault and searches for it, until none is left.
+#[cfg(feature = "mutants")]
+fn search_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
+    let mut outcome = SimOutcome::Passed;
+    let faults = crate::mutants::EXPECTED_VIOLATIONS;
+    while let Some((fault, expected)) = faults.get(next_index.fetch_add(1, Ordering::Relaxed) as usize) {
+        if !only.is_empty() && !only.contains(fault) {
+            continue;
+        }
+        let detection = crate::mutants::detect_mutant(*fault, expected, seeds);
+        if detection.as_ref().is_none_or(|detection| !detection.is_expected) {
+            outcome = SimOutcome::Failed;
+        }
+        let line = match detection {
+            Some(detection) if detection.is_expected => {
+                format!("{fault:?}: seed {}, {}", detection.seed, detection.invariant)
+            }
+            Some(detection) => format!(
+                "{fault:?}: seed {}, but {} and none of {expected:?}: {}",
+                detection.seed, detection.invariant, detection.message
+            ),
+            None => format!("{fault:?}: NOT FOUND within {seeds} seeds"),
+        };
+        print(&(line + "\n"))?;
+    }
+    Ok(outcome)
 }

@@ -1,17 +1,19 @@
 //! Simulated clusters: they test the guarantees of hafen against faults that rarely happen in reality.
 //!
-//! Input: a seed. Output: the story of the run, and the [`Invariant`] that was broken, if any. The same seed gives the
-//! same story on every machine. The simulation contains the real `State`, `plan::assign`, `plan::order`,
+//! Input: a seed. Output: the trace of the run, and the [`Invariant`] that was broken, if any. The same seed gives the
+//! same trace on every machine. The simulation contains the real `State`, `plan::assign`, `plan::order`,
 //! `reconcile::Node` and table of heartbeats. It simulates time, network, log, disks, machines, agents and fencing
 //! devices. The simulated world knows which service truly runs where; only the checkers see that. After the faults, the
 //! cluster must reach the state that its plan wants, and then do nothing.
 //!
-//! Files: `schedule` creates cluster and faults from a seed · `faults` what goes wrong · `mends` what is undone later ·
-//! `world` the queue of events · `machines`, `links`, `log`, `agents`, `devices`, `files`, `replication` the parts of
-//! the world · `commits` clusters whose manifests keep changing · `outcasts`
-//! hosts that are excluded from the cluster · `check/` one file per invariant · `shrink` finds fewer faults that cause
-//! the same violation · `mutants` deliberate errors in the code, and the checkers that must find them · `script/`
-//! scenarios written as sentences · `command` the command line.
+//! Modules:
+//! - `schedule` creates a cluster and its faults from a seed. `build` creates small specs.
+//! - `world` has the queue of events, and the machines, network, log, agents and devices.
+//! - `faults` makes things go wrong, and repairs them later.
+//! - `commits`, `files` and `guests` add clusters with changing manifests, rendered files and virtual machines.
+//! - `check` has one file per invariant. `mutants` lists deliberate errors, and the checkers that must find them.
+//! - `shrink` finds fewer faults that cause the same violation.
+//! - `script` runs scenarios that are written as sentences. `command` is the command line.
 //!
 //! Deliberately absent: Raft's own messages (`log` simulates their result), real processes (`e2e/`), git.
 
@@ -49,7 +51,7 @@ pub type RunResult = Result<RunStats, Violation>;
 
 thread_local! {
     /// Clusters that have already been started, by their number. Reusing them saves half of the time of a run.
-    static BEGUN: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
+    static STARTED_CLUSTERS: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
 }
 
 /// Runs a schedule until its end.
@@ -59,13 +61,13 @@ pub fn run(schedule: &Schedule) -> RunResult {
         sim.schedule_faults(schedule);
         return sim.run();
     }
-    let cached = BEGUN.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
+    let cached = STARTED_CLUSTERS.with_borrow(|clusters| clusters.get(&schedule.cluster_id).cloned());
     let mut sim = match cached {
         Some(sim) => sim,
         None => {
             let mut sim = Sim::new(schedule);
             sim.run_until(STARTUP_MS)?;
-            BEGUN.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
+            STARTED_CLUSTERS.with_borrow_mut(|clusters| _ = clusters.insert(schedule.cluster_id, sim.clone()));
             sim
         }
     };
@@ -76,10 +78,10 @@ pub fn run(schedule: &Schedule) -> RunResult {
 /// Forgets the started clusters, because the code now behaves differently.
 #[cfg(feature = "mutants")]
 fn clear_cache() {
-    BEGUN.with_borrow_mut(BTreeMap::clear);
+    STARTED_CLUSTERS.with_borrow_mut(BTreeMap::clear);
 }
 
-/// Like [`run`], and also returns the story.
+/// Like [`run`], and also returns the trace.
 pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
     sim.enable_trace();

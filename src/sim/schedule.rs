@@ -12,8 +12,8 @@ use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The earliest time of the first fault, ms. At this time everything has just started. One seed in [`EARLY_FAULTS_ONE_IN`] begins its
-/// faults earlier.
+/// The earliest time of the first fault, ms. At this time everything has just started. One seed in
+/// [`EARLY_FAULTS_ONE_IN`] begins its faults earlier.
 pub const FIRST_FAULT_MS: u64 = 3_500;
 const EARLY_FAULTS_ONE_IN: u64 = 8;
 /// The number of different clusters. Each is started only once, and all its schedules continue from there.
@@ -44,22 +44,33 @@ pub struct PlannedFault {
     pub fault: Fault,
 }
 
+impl PlannedFault {
+    pub fn new(at_ms: u64, fault: Fault) -> Self {
+        Self { at_ms, fault }
+    }
+}
+
 /// Everything that is decided before a run.
 #[derive(Debug, Clone)]
 pub struct Schedule {
     pub seed: u64,
-    /// The number of its cluster, below [`CLUSTER_COUNT`]. Schedules with the same number have the same cluster and the same
-    /// beginning.
+    /// The number of its cluster, below [`CLUSTER_COUNT`]. Schedules with the same number have the same cluster and
+    /// the same beginning.
     pub cluster_id: u64,
     /// Faults already happen while the cluster starts.
     pub has_early_faults: bool,
     pub spec: Spec,
-    /// The feature levels of the installed programs that differ from this build.
+    /// The feature levels of the installed versions that differ from this build.
     pub feature_levels: BTreeMap<NodeId, u32>,
     pub faults: Vec<PlannedFault>,
 }
 
 impl Schedule {
+    /// A cluster without faults, for scripts and tests.
+    pub fn without_faults(cluster_id: u64, spec: Spec) -> Self {
+        Self { seed: 1, cluster_id, has_early_faults: false, spec, feature_levels: BTreeMap::new(), faults: Vec::new() }
+    }
+
     pub fn from_seed(seed: u64) -> Self {
         if seed % GUEST_ONE_IN == 7 {
             return super::guests::guest_schedule(seed);
@@ -77,7 +88,7 @@ impl Schedule {
         }
     }
 
-    /// The same, with services that have files, and faults of these.
+    /// Adds services that have files, and faults that concern those files.
     fn with_files(mut self) -> Self {
         let last_fault_at = self.faults.iter().map(|planned| planned.at_ms).max().unwrap_or(0).max(FIRST_FAULT_MS);
         self.faults.extend(super::files::random_file_faults(
@@ -93,17 +104,14 @@ impl Schedule {
         let names = ["n1", "n2", "n3", "n4", "n5", "n6", "n7", "n8", "n9"];
         let host_count = *cluster_rng.pick(&[2, 3, 3, 3, 3, 3, 3, 4, 5, 5, 7, 9]);
         let spec = random_cluster(&names[..host_count], &mut cluster_rng);
-        let feature_levels = match cluster_rng.one_in(10) {
-            true => names[..host_count]
-                .iter()
-                .map(|name| ((*name).into(), if cluster_id.is_multiple_of(2) { 1 } else { 3 }))
-                .collect(),
-            false => BTreeMap::new(),
-        };
         let has_early_faults = rng.one_in(EARLY_FAULTS_ONE_IN);
-        // If the first member had a newer program than the others, they could not join. So all programs are the same
+        let mut feature_levels = BTreeMap::new();
+        // If the first member had a newer version than the others, they could not join. So all versions are the same
         // while a cluster starts.
-        let feature_levels = if has_early_faults { BTreeMap::new() } else { feature_levels };
+        if cluster_rng.one_in(10) && !has_early_faults {
+            let level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
+            feature_levels = names[..host_count].iter().map(|name| ((*name).into(), level)).collect();
+        }
         let mut at = if has_early_faults { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
         let mut faults = Vec::new();
         if rng.one_in(SCENARIO_ONE_IN) {
@@ -122,10 +130,10 @@ impl Schedule {
                 faults: vec![PlannedFault { at_ms: at, fault }],
             };
         }
-        faults.extend((0..rng.range(MIN_FAULTS, MAX_FAULTS + 1)).map(|_| {
+        for _ in 0..rng.range(MIN_FAULTS, MAX_FAULTS + 1) {
             at += rng.range(50, MAX_FAULT_GAP_MS);
-            PlannedFault { at_ms: at, fault: random_fault(&spec, &feature_levels, host_count, &mut rng) }
-        }));
+            faults.push(PlannedFault::new(at, random_fault(&spec, &feature_levels, host_count, &mut rng)));
+        }
         Self { seed, cluster_id, has_early_faults, spec, feature_levels, faults }
     }
 
@@ -148,11 +156,13 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     }
     if rng.one_in(2) {
         builder.resource("drbd");
-        let (notify, interleave) = (rng.one_in(2), rng.one_in(2));
+        let notify = rng.one_in(2);
+        let interleave = rng.one_in(2);
         let clone = builder.add_clone("ms", "drbd");
         clone.max = Some(2);
         clone.promotable = Some(Promotable { max: 1, per_node: 1 });
-        (clone.notify, clone.interleave) = (notify, interleave);
+        clone.notify = notify;
+        clone.interleave = interleave;
         if rng.one_in(2) {
             builder.order("ms.Promote", "g");
             builder.colocate("g", "ms", Strength::Required, 1).with.role = Some(Role::Promoted);
@@ -161,7 +171,9 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     if rng.one_in(4) {
         builder.resource("pool");
         let clone = builder.add_clone("pools", "pool");
-        (clone.globally_unique, clone.per_node, clone.max) = (true, 2, Some(3));
+        clone.globally_unique = true;
+        clone.per_node = 2;
+        clone.max = Some(3);
     }
     for node in nodes {
         match rng.range(0, 6) {
@@ -173,12 +185,14 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     // In some clusters, only watchdogs fence. Resources that freeze without a quorum cannot be combined with that.
     let has_watchdogs = nodes.len() >= 3 && rng.one_in(5);
     if has_watchdogs {
-        nodes.iter().for_each(|node| builder.watchdog(node));
+        for node in nodes {
+            builder.watchdog(node);
+        }
     }
     // A witness votes but runs no resources.
     if nodes.len() >= 3 && rng.one_in(5) {
-        builder.spec.nodes.get_mut(*nodes.last().expect("three at least")).expect("it is one of them").role =
-            NodeRole::Witness;
+        let last_node = nodes[nodes.len() - 1];
+        builder.spec.nodes.get_mut(last_node).expect("the builder has added every node").role = NodeRole::Witness;
     }
     let mut spec = builder.spec;
     for device in spec.devices.values_mut() {
@@ -198,7 +212,7 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     }
     for name in ["db", "web"] {
         if rng.one_in(3) {
-            make_migratable(spec.resources.get_mut(name).expect("it is one of them"));
+            make_migratable(spec.resources.get_mut(name).expect("the resource was added above"));
         }
     }
     if rng.one_in(4) {
@@ -252,24 +266,27 @@ fn fault_during_migration(
 ) -> Vec<PlannedFault> {
     // The migration fails, and its target can neither probe nor stop the service.
     let is_target_stuck = rng.one_in(4);
-    let kind = *rng.pick(&[ActionKind::MigrateTo, ActionKind::MigrateTo, ActionKind::MigrateFrom]);
-    let mode =
+    let mut kind = *rng.pick(&[ActionKind::MigrateTo, ActionKind::MigrateTo, ActionKind::MigrateFrom]);
+    let mut mode =
         *rng.pick(&[Behavior::Hangs, Behavior::Hangs, Behavior::Fails, Behavior::ReportsFalsely, Behavior::Slow]);
-    let (kind, mode) = if is_target_stuck { (ActionKind::MigrateTo, Behavior::Fails) } else { (kind, mode) };
-    let agent_fault = |host| PlannedFault {
-        at_ms: at + 50,
-        fault: Fault::AgentMisbehaves { host, resource: resource.clone(), kind, mode },
-    };
-    let mut faults: Vec<PlannedFault> = (0..host_count).map(agent_fault).collect();
-    let to = rng.index_below(host_count);
-    faults.push(PlannedFault { at_ms: at + 100, fault: Fault::Move { resource: resource.clone(), host: to } });
     if is_target_stuck {
-        let (mode, kinds) = (Behavior::Fails, [ActionKind::Probe, ActionKind::Stop]);
-        let target_fault = |kind| Fault::AgentMisbehaves { host: to, resource: resource.clone(), kind, mode };
-        faults.extend(kinds.map(|kind| PlannedFault { at_ms: at + 60, fault: target_fault(kind) }));
+        kind = ActionKind::MigrateTo;
+        mode = Behavior::Fails;
+    }
+    let mut faults = Vec::new();
+    for host in 0..host_count {
+        faults.push(PlannedFault::new(at + 50, agent_fault(host, resource, kind, mode)));
+    }
+    let target = rng.index_below(host_count);
+    faults.push(PlannedFault::new(at + 100, move_fault(resource, target)));
+    if is_target_stuck {
+        for kind in [ActionKind::Probe, ActionKind::Stop] {
+            faults.push(PlannedFault::new(at + 60, agent_fault(target, resource, kind, Behavior::Fails)));
+        }
         return faults;
     }
-    let (host, downtime_ms) = (rng.index_below(host_count), rng.range(200, 6_000));
+    let host = rng.index_below(host_count);
+    let downtime_ms = rng.range(200, 6_000);
     let fault = match rng.range(0, 7) {
         0 | 1 => Fault::PowerCut { host, duration_ms: downtime_ms },
         2 => Fault::DaemonKilled { host, duration_ms: downtime_ms },
@@ -285,49 +302,50 @@ fn fault_during_migration(
 /// A service moves back and forth while answers of the log are lost. So a node's report about it may be committed late,
 /// when the node already has a new claim.
 fn late_report_scenario(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let (first, second) = (rng.index_below(host_count), rng.index_below(host_count));
-    let move_to = |delay_ms: u64, host| PlannedFault {
-        at_ms: at + delay_ms,
-        fault: Fault::Move { resource: resource.clone(), host },
-    };
-    let lose_replies = |delay_ms: u64, rng: &mut Rng| PlannedFault {
-        at_ms: at + delay_ms,
-        fault: Fault::LostReplies { count: rng.range(2, 9) as u32 },
-    };
-    let return_at = rng.range(900, 2_500);
-    let mut faults = vec![move_to(100, first), lose_replies(rng.range(110, 600), rng), move_to(return_at, second)];
+    let first = rng.index_below(host_count);
+    let second = rng.index_below(host_count);
+    let return_at = at + rng.range(900, 2_500);
+    let mut faults = vec![
+        PlannedFault::new(at + 100, move_fault(resource, first)),
+        PlannedFault::new(at + rng.range(110, 600), random_lost_replies(rng)),
+        PlannedFault::new(return_at, move_fault(resource, second)),
+    ];
     if rng.one_in(2) {
-        faults.push(lose_replies(return_at + rng.range(20, 600), rng));
+        faults.push(PlannedFault::new(return_at + rng.range(20, 600), random_lost_replies(rng)));
     }
-    faults.push(move_to(return_at + rng.range(900, 2_500), first));
+    faults.push(PlannedFault::new(return_at + rng.range(900, 2_500), move_fault(resource, first)));
     faults
+}
+
+fn random_lost_replies(rng: &mut Rng) -> Fault {
+    Fault::LostReplies { count: rng.range(2, 9) as u32 }
 }
 
 /// A service dies just before its stop, and the stop takes long. Meanwhile a monitor reports that the service is gone.
 fn death_before_slow_stop(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let mode = *rng.pick(&[Behavior::Hangs, Behavior::Slow, Behavior::Slow]);
-    let (kind, resource) = (ActionKind::Stop, resource.clone());
-    let agent_fault = |host| Fault::AgentMisbehaves { host, resource: resource.clone(), kind, mode };
-    let mut faults: Vec<PlannedFault> =
-        (0..host_count).map(|host| PlannedFault { at_ms: at + 50, fault: agent_fault(host) }).collect();
-    let move_fault = Fault::Move { resource: resource.clone(), host: rng.index_below(host_count) };
-    faults.push(PlannedFault { at_ms: at + 100, fault: move_fault });
-    faults.push(PlannedFault { at_ms: at + rng.range(60, 700), fault: Fault::ServiceDies { resource } });
+    let mut faults = Vec::new();
+    for host in 0..host_count {
+        faults.push(PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Stop, mode)));
+    }
+    faults.push(PlannedFault::new(at + 100, move_fault(resource, rng.index_below(host_count))));
+    faults.push(PlannedFault::new(at + rng.range(60, 700), Fault::ServiceDies { resource: resource.clone() }));
     faults
 }
 
 /// A running node is cut off from the network, and one of the devices in its fencing level does nothing. The level
 /// works only if all its devices do.
 fn partly_working_level(spec: &Spec, at: u64, rng: &mut Rng) -> Option<Vec<PlannedFault>> {
-    let has_multi_device_level = |node: &&NodeDefinition| node.fencing.iter().any(|level| level.len() > 1);
-    let hosts: Vec<usize> = spec
-        .nodes
-        .values()
-        .enumerate()
-        .filter(|(_, node)| has_multi_device_level(node))
-        .map(|(host, _)| host)
-        .collect();
-    let host = (!hosts.is_empty()).then(|| *rng.pick(&hosts))?;
+    let mut hosts = Vec::new();
+    for (host, node) in spec.nodes.values().enumerate() {
+        if node.fencing.iter().any(|level| level.len() > 1) {
+            hosts.push(host);
+        }
+    }
+    if hosts.is_empty() {
+        return None;
+    }
+    let host = *rng.pick(&hosts);
     let ms = rng.range(8_000, 20_000);
     let faults = [
         Fault::DeviceMisbehaves { host, mode: Behavior::PartlyWorks, duration_ms: ms },
@@ -338,7 +356,9 @@ fn partly_working_level(spec: &Spec, at: u64, rng: &mut Rng) -> Option<Vec<Plann
 
 /// An admin moves a service by hand, and a second fault happens before the cluster has noticed the move.
 fn manual_move_scenario(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let (host, other, resource) = (rng.index_below(host_count), rng.index_below(host_count), resource.clone());
+    let host = rng.index_below(host_count);
+    let other = rng.index_below(host_count);
+    let resource = resource.clone();
     let manual_move = Fault::MovedByHand { host, resource: resource.clone() };
     let second_fault = match rng.range(0, 5) {
         0 => Fault::PowerCut { host: other, duration_ms: rng.range(1_000, 9_000) },
@@ -375,8 +395,8 @@ fn false_off_scenario(host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> 
 
 /// A combination of faults that random choice would hardly produce.
 fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let (host, other) = (rng.index_below(host_count), rng.index_below(host_count));
-    let planned = |delay_ms: u64, fault: Fault| PlannedFault { at_ms: at + delay_ms, fault };
+    let host = rng.index_below(host_count);
+    let other = rng.index_below(host_count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();
     let resource = (*rng.pick(&names)).clone();
     let movable: Vec<&ResourceId> =
@@ -384,7 +404,9 @@ fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Ve
     let has_watchdogs = spec.devices.values().any(FencingDevice::is_watchdog);
     // With watchdogs, choose slow messages more often: they are what endangers a lease.
     let choice = if has_watchdogs && rng.one_in(2) { 0 } else { rng.range(0, 13) };
-    if let Some(faults) = (choice == 8).then(|| partly_working_level(spec, at, rng)).flatten() {
+    if choice == 8
+        && let Some(faults) = partly_working_level(spec, at, rng)
+    {
         return faults;
     }
     if has_watchdogs && rng.one_in(6) {
@@ -394,11 +416,14 @@ fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Ve
             duration_ms: rng.range(3_000, 6_000),
         };
         let isolation = Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) };
-        return vec![planned(50, maintenance), planned(rng.range(800, 2_500), isolation)];
+        return vec![PlannedFault::new(at + 50, maintenance), PlannedFault::new(at + rng.range(800, 2_500), isolation)];
     }
     match choice {
         12 => false_off_scenario(host, at, rng),
-        11 => vec![planned(rng.range(50, 3_000), Fault::Recover { host, duration_ms: rng.range(4_000, 12_000) })],
+        11 => vec![PlannedFault::new(
+            at + rng.range(50, 3_000),
+            Fault::Recover { host, duration_ms: rng.range(4_000, 12_000) },
+        )],
         10 => snapshot_restore_scenario(spec, host, at, rng),
         9 if !movable.is_empty() => {
             let resource = *rng.pick(&movable);
@@ -410,45 +435,75 @@ fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Ve
             let resource = *rng.pick(&movable);
             fault_during_migration(spec, resource, host_count, at, rng)
         }
-        0 => {
-            let extra_delay_ms = rng.range(3_000, MAX_LINK_DELAY_MS);
-            let cut_at = rng.range(4_000, 12_000);
-            vec![
-                planned(50, Fault::SlowLinks { host, extra_delay_ms, duration_ms: cut_at + 12_000 }),
-                planned(cut_at, Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) }),
-            ]
-        }
-        1 => {
-            let ms = rng.range(18_000, 24_000);
-            let (kind, mode) = (ActionKind::Stop, Behavior::Hangs);
-            let cut_outbound =
-                |other| planned(300, Fault::LinkCut { host, other, both_directions: false, duration_ms: ms });
-            // The last acknowledgements of the leader arrive late.
-            let slow = Fault::SlowLinks { host, extra_delay_ms: rng.range(2_500, 5_000), duration_ms: 9_000 };
-            let mut faults =
-                vec![planned(50, Fault::AgentMisbehaves { host, resource, kind, mode }), planned(300, slow)];
-            faults.extend((0..host_count).filter(|other| *other != host).map(cut_outbound));
-            faults
-        }
-        2 => {
-            let (kind, mode) = (ActionKind::Start, Behavior::Hangs);
-            vec![
-                planned(50, Fault::AgentMisbehaves { host, resource: resource.clone(), kind, mode }),
-                planned(100, Fault::Move { resource, host }),
-                planned(rng.range(600, 2_000), Fault::DaemonKilled { host, duration_ms: rng.range(200, 1_200) }),
-            ]
-        }
-        _ => {
-            let downtime_ms = rng.range(1_200, 3_000);
-            let (kind, mode) = (ActionKind::Probe, Behavior::Hangs);
-            vec![
-                planned(50, Fault::DaemonKilled { host, duration_ms: downtime_ms }),
-                planned(100, Fault::StartedByHand { host, resource: resource.clone() }),
-                planned(150, Fault::AgentMisbehaves { host, resource, kind, mode }),
-                planned(rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
-            ]
-        }
+        0 => slow_links_then_isolation(host, at, rng),
+        1 => hanging_stop_without_lease(&resource, host, host_count, at, rng),
+        2 => daemon_killed_during_start(&resource, host, at, rng),
+        _ => manual_start_without_daemon(&resource, host, other, at, rng),
     }
+}
+
+/// The messages of a node are slow, so its last acknowledgement is old when it loses its network.
+fn slow_links_then_isolation(host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let extra_delay_ms = rng.range(3_000, MAX_LINK_DELAY_MS);
+    let cut_after_ms = rng.range(4_000, 12_000);
+    vec![
+        PlannedFault::new(at + 50, Fault::SlowLinks { host, extra_delay_ms, duration_ms: cut_after_ms + 12_000 }),
+        PlannedFault::new(at + cut_after_ms, Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) }),
+    ]
+}
+
+/// No message leaves a node any more, and the stop of one of its services hangs.
+fn hanging_stop_without_lease(
+    resource: &ResourceId,
+    host: usize,
+    host_count: usize,
+    at: u64,
+    rng: &mut Rng,
+) -> Vec<PlannedFault> {
+    let duration_ms = rng.range(18_000, 24_000);
+    // The last acknowledgements of the leader arrive late.
+    let slow_links = Fault::SlowLinks { host, extra_delay_ms: rng.range(2_500, 5_000), duration_ms: 9_000 };
+    let mut faults = vec![
+        PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Stop, Behavior::Hangs)),
+        PlannedFault::new(at + 300, slow_links),
+    ];
+    for other in (0..host_count).filter(|other| *other != host) {
+        faults.push(PlannedFault::new(at + 300, Fault::LinkCut { host, other, both_directions: false, duration_ms }));
+    }
+    faults
+}
+
+/// A daemon is killed while the start of a service hangs.
+fn daemon_killed_during_start(resource: &ResourceId, host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    vec![
+        PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Start, Behavior::Hangs)),
+        PlannedFault::new(at + 100, move_fault(resource, host)),
+        PlannedFault::new(at + rng.range(600, 2_000), Fault::DaemonKilled { host, duration_ms: rng.range(200, 1_200) }),
+    ]
+}
+
+/// An admin starts a service while the daemon is down. The probe that would find it hangs, and another node is lost.
+fn manual_start_without_daemon(
+    resource: &ResourceId,
+    host: usize,
+    other: usize,
+    at: u64,
+    rng: &mut Rng,
+) -> Vec<PlannedFault> {
+    vec![
+        PlannedFault::new(at + 50, Fault::DaemonKilled { host, duration_ms: rng.range(1_200, 3_000) }),
+        PlannedFault::new(at + 100, Fault::StartedByHand { host, resource: resource.clone() }),
+        PlannedFault::new(at + 150, agent_fault(host, resource, ActionKind::Probe, Behavior::Hangs)),
+        PlannedFault::new(at + rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
+    ]
+}
+
+fn agent_fault(host: usize, resource: &ResourceId, kind: ActionKind, mode: Behavior) -> Fault {
+    Fault::AgentMisbehaves { host, resource: resource.clone(), kind, mode }
+}
+
+fn move_fault(resource: &ResourceId, host: usize) -> Fault {
+    Fault::Move { resource: resource.clone(), host }
 }
 
 fn node_name(spec: &Spec, host: usize) -> NodeId {
@@ -475,6 +530,11 @@ fn random_override(spec: &Spec, host: usize, resource: ResourceId, rng: &mut Rng
     Fault::Override { scope, kind, duration_ms: rng.range(500, 6_000) }
 }
 
+/// The duration of a fault, ms. Now and then it is longer than a lease.
+fn random_duration(rng: &mut Rng) -> u64 {
+    if rng.one_in(6) { rng.range(15_000, 22_000) } else { rng.range(300, 8_000) }
+}
+
 pub(super) fn random_fault(
     spec: &Spec,
     feature_levels: &BTreeMap<NodeId, u32>,
@@ -485,7 +545,6 @@ pub(super) fn random_fault(
     let other = rng.index_below(host_count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();
     let resource = (*rng.pick(&names)).clone();
-    let random_duration = |rng: &mut Rng| if rng.one_in(6) { rng.range(15_000, 22_000) } else { rng.range(300, 8_000) };
     match rng.range(0, 44) {
         0..=2 => Fault::PowerCut { host, duration_ms: rng.range(1_000, 9_000) },
         3 => Fault::AllPowerCut { duration_ms: rng.range(1_000, 4_000) },

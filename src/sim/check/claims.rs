@@ -1,5 +1,5 @@
-//! Checks that every action has a claim that allows it, and that no new claim exceeds a limit, belongs to a burnt boot,
-//! or reuses an epoch.
+//! Checks that every action has a claim that allows it, and that no new claim exceeds a limit, belongs to a fenced
+//! boot, or reuses an epoch.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
@@ -49,10 +49,8 @@ impl Sim {
         if !is_allowed {
             self.report_violation(Invariant::Claims, format!("{} in phase {phase:?}", action.description));
         }
-        let is_same_instance = |running: &&crate::world::agents::RunningAction| {
-            running.request.instance == request.instance && running.request.epoch.is_some()
-        };
-        if self.hosts[action.host].running_actions.values().any(|running| is_same_instance(&running)) {
+        let mut running = self.hosts[action.host].running_actions.values();
+        if running.any(|running| running.request.instance == request.instance && running.request.epoch.is_some()) {
             self.report_violation(
                 Invariant::Claims,
                 format!("{} while another operation of it runs", action.description),

@@ -83,7 +83,7 @@ fn service_ids_of(spec: &Spec) -> BTreeSet<ServiceId> {
     spec.resources.iter().map(|(name, resource)| resource_service_id(name, resource)).collect()
 }
 
-/// The things of the target that an override of this kind names.
+/// The services of the target that an override of this kind names.
 fn services_under_override(state: &State, kind: &OverrideKind) -> BTreeSet<ServiceId> {
     let mut service_ids = BTreeSet::new();
     let Some(spec) = state.spec() else { return service_ids };

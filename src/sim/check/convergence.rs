@@ -3,11 +3,10 @@
 use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{instance_service_id, resource_service_id};
-use crate::world::machines::SimHost;
-use hafen_model::{DeviceId, InstanceDefinition, NodeId, ResourceId, Role};
-use hafen_plan as plan;
+use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
+use hafen_plan::{self as plan, Verdict};
 use hafen_state::deploy::rollout::Trial;
-use hafen_state::{Membership, NodeState, SECTIONS_LEVEL, State};
+use hafen_state::{Membership, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -17,71 +16,33 @@ impl Sim {
         if before.feature_level < SECTIONS_LEVEL || before.current_definitions == state.current_definitions {
             return;
         }
-        let params_in = |version: &State, name| {
-            version.current_definition(name).map(|(_, definition)| definition.resource.params.clone())
-        };
-        let has_changed =
-            |name| params_in(before, name).is_some_and(|old| params_in(state, name).is_some_and(|new| new != old));
-        let stale_failure =
-            state.history.iter().find(|(key, record)| record.fail_count > 0 && has_changed(&key.instance.resource));
-        if let Some((key, _)) = stale_failure {
-            self.report_violation(Invariant::Fixpoint, format!("failures of {key} outlive the parameters that it had"));
+        for (key, record) in &state.history {
+            if record.fail_count > 0 && have_params_changed(before, state, &key.instance.resource) {
+                let message = format!("failures of {key} outlive the parameters that it had");
+                return self.report_violation(Invariant::Fixpoint, message);
+            }
         }
     }
 
     /// Why the cluster has not reached the state that its plan wants; None if it has.
     pub fn convergence_problem(&mut self) -> Option<String> {
-        let not_online = self.hosts_not_in(Membership::Online);
-        if !not_online.is_empty() {
-            return Some(format!("not everybody is online: {not_online:?}"));
-        }
-        let is_still_member = |name: &NodeId| {
-            let membership = self.newest_state().nodes.get(name).map(|node| node.membership);
-            matches!(membership, Some(Membership::Online | Membership::Joining))
-        };
-        if let Some(lost_host) =
-            self.hosts.iter().find(|host| host.stays_off && !host.is_up && is_still_member(&host.name))
-        {
-            return Some(format!("{} is gone, and nobody has noticed", lost_host.name));
-        }
-        if let Some(problem) = self.excluded_host_problem() {
-            return Some(problem);
-        }
-        let newest_index = self.states.len() - 1;
-        for (index, host) in
-            self.hosts.iter().enumerate().filter(|(_, host)| !host.stays_off && host.exclusion.is_none())
-        {
-            let joined_incarnation = self.newest_state().nodes.get(&host.name).map(|node| &node.incarnation);
-            let daemon = host.daemon.as_ref();
-            let is_up_to_date = daemon.is_some_and(|daemon| {
-                daemon.state_index == newest_index && joined_incarnation == Some(&daemon.incarnation)
-            });
-            if !host.is_up || !is_up_to_date {
-                return Some(format!("n{} is not there", index + 1));
-            }
+        let host_problem =
+            self.membership_problem().or_else(|| self.excluded_host_problem()).or_else(|| self.daemon_problem());
+        if host_problem.is_some() {
+            return host_problem;
         }
         let state = Arc::clone(self.newest_state());
         let Some(spec) = state.spec() else { return Some("no spec".into()) };
         if let Some(problem) = self.unapplied_push() {
             return Some(problem);
         }
-        let graph = self.graph(newest_index);
+        let graph = self.graph(self.states.len() - 1);
         if !graph.is_empty() {
             let steps: Vec<_> = graph.steps().map(|step| format!("{:?} {}", step.kind, step.key)).collect();
             return Some(format!("steps are left: {steps:?} {:?}", graph.verdicts()));
         }
-        // A node releases a blocked claim by itself once its service is gone.
-        for (key, claim) in state.claims.iter().filter(|(key, _)| !spec.resources.contains_key(&key.instance.resource))
-        {
-            let service_id = state
-                .definitions
-                .get(&claim.definition)
-                .map(|definition| crate::world::agents::instance_service_id(&key.instance, definition));
-            let is_running = service_id
-                .is_some_and(|service_id| self.hosts[self.host_index(&key.node)].services.contains_key(&service_id));
-            if !is_running && state.is_online(&key.node) && !state.is_unmanaged_on(&key.instance.resource, &key.node) {
-                return Some(format!("{key} has left git and does not run, and its claim is left"));
-            }
+        if let Some(problem) = self.leftover_claim(spec, &state) {
+            return Some(problem);
         }
         if !state.notices.is_empty() {
             return Some(format!("notices are left: {:?}", state.notices));
@@ -89,51 +50,118 @@ impl Sim {
         if let Trial::On { until_ms, .. } = state.rollout.trial {
             return Some(format!("the target is on trial, until {until_ms} of {}", state.now_ms));
         }
-        let device_works = |device: &DeviceId| {
-            let is_switched_by_device = |host: &&SimHost| {
-                let levels = spec.nodes.get(&host.name).map(|node| &node.fencing);
-                levels.is_some_and(|levels| levels.iter().flatten().any(|name| name == device))
-            };
-            self.hosts.iter().filter(is_switched_by_device).all(|host| host.device_works(device))
-        };
-        let blames_working_device =
-            |node: &NodeState| node.membership == Membership::Online && node.bad_devices.keys().any(device_works);
-        if state.nodes.values().any(blames_working_device) {
-            return Some("a device that works again counts as broken".into());
+        for node in state.nodes.values() {
+            if node.membership == Membership::Online
+                && node.bad_devices.keys().any(|device| self.works_for_all_hosts(spec, device))
+            {
+                return Some("a device that works again counts as broken".into());
+            }
         }
         let plan = plan::assign(spec, &state);
-        let (changes, fence) = (plan.changes(&state), plan.fence);
-        if !changes.is_empty() || !fence.is_empty() {
-            return Some(format!("to be committed: {changes:?} {fence:?}"));
+        let changes = plan.changes(&state);
+        if !changes.is_empty() || !plan.fence.is_empty() {
+            return Some(format!("to be committed: {changes:?} {:?}", plan.fence));
         }
-        if let Some(problem) = self
-            .misplaced_unique_instance(&state)
+        self.misplaced_unique_instance(&state)
             .or_else(|| self.file_convergence_problem())
             .or_else(|| self.guest_convergence_problem())
-        {
-            return Some(problem);
+            .or_else(|| self.misplaced_service(spec, &state, &plan.verdicts))
+    }
+
+    /// Checks that the hosts that run are online, and that those that are lost for good are not.
+    fn membership_problem(&self) -> Option<String> {
+        let not_online = self.hosts_not_in(Membership::Online);
+        if !not_online.is_empty() {
+            return Some(format!("not everybody is online: {not_online:?}"));
         }
-        let is_unique = |resource: &ResourceId| spec.clone_of(resource).is_some_and(|(_, clone)| clone.globally_unique);
-        for (resource, document) in spec.resources.iter().filter(|(resource, _)| !is_unique(resource)) {
-            let assigned_nodes: BTreeMap<&NodeId, bool> = state
-                .assignment
-                .iter()
-                .filter(|(instance, _)| &instance.resource == resource)
-                .map(|(_, assigned)| (&assigned.to.node, assigned.to.role == Role::Promoted))
-                .collect();
-            let service_id = resource_service_id(resource, document);
-            let running_nodes = self.hosts.iter().filter_map(|host| {
-                let service = host.services.get(&service_id)?;
-                (!service.is_outside_control() || assigned_nodes.contains_key(&host.name))
-                    .then_some((&host.name, service.promoted))
+        for host in &self.hosts {
+            let membership = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
+            if host.stays_off && !host.is_up && matches!(membership, Some(Membership::Online | Membership::Joining)) {
+                return Some(format!("{} is gone, and nobody has noticed", host.name));
+            }
+        }
+        None
+    }
+
+    /// Checks that every host has a daemon that has joined and has the newest state.
+    fn daemon_problem(&self) -> Option<String> {
+        for (index, host) in self.hosts.iter().enumerate() {
+            if host.stays_off || host.exclusion.is_some() {
+                continue;
+            }
+            let joined_incarnation = self.newest_state().nodes.get(&host.name).map(|node| &node.incarnation);
+            let is_up_to_date = host.daemon.as_ref().is_some_and(|daemon| {
+                daemon.state_index == self.states.len() - 1 && joined_incarnation == Some(&daemon.incarnation)
             });
-            let running_nodes: BTreeMap<&NodeId, bool> = running_nodes.collect();
-            // Without a host that has the data, it is right that no copy runs.
-            let is_online = |node: &NodeId| state.nodes[node].membership == Membership::Online;
-            if assigned_nodes.is_empty()
-                && state.primaries.get(resource).is_none_or(|primary| primary.joined.iter().any(is_online))
+            if !host.is_up || !is_up_to_date {
+                return Some(format!("n{} is not there", index + 1));
+            }
+        }
+        None
+    }
+
+    /// Checks the claims of resources that have left git. A node releases even a blocked claim once its service is
+    /// gone.
+    fn leftover_claim(&self, spec: &Spec, state: &State) -> Option<String> {
+        for (key, claim) in &state.claims {
+            let resource = &key.instance.resource;
+            if spec.resources.contains_key(resource)
+                || !state.is_online(&key.node)
+                || state.is_unmanaged_on(resource, &key.node)
             {
-                return Some(format!("{resource} is assigned nowhere: {:?}", plan.verdicts));
+                continue;
+            }
+            let services = &self.hosts[self.host_index(&key.node)].services;
+            let definition = state.definitions.get(&claim.definition);
+            if definition
+                .is_none_or(|definition| !services.contains_key(&instance_service_id(&key.instance, definition)))
+            {
+                return Some(format!("{key} has left git and does not run, and its claim is left"));
+            }
+        }
+        None
+    }
+
+    /// Whether a fencing device works for every host that it can switch.
+    fn works_for_all_hosts(&self, spec: &Spec, device: &DeviceId) -> bool {
+        for host in &self.hosts {
+            let Some(node) = spec.nodes.get(&host.name) else { continue };
+            if node.fencing.iter().any(|level| level.contains(device)) && !host.device_works(device) {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Checks that each service runs exactly where it is assigned, and is promoted exactly where it should be.
+    fn misplaced_service(
+        &self,
+        spec: &Spec,
+        state: &State,
+        verdicts: &BTreeMap<InstanceId, Verdict>,
+    ) -> Option<String> {
+        for (resource, document) in &spec.resources {
+            if spec.clone_of(resource).is_some_and(|(_, clone)| clone.globally_unique) {
+                continue;
+            }
+            // Both maps say for each node whether the service is promoted there.
+            let mut assigned_nodes = BTreeMap::new();
+            for (instance, assigned) in &state.assignment {
+                if &instance.resource == resource {
+                    assigned_nodes.insert(&assigned.to.node, assigned.to.role == Role::Promoted);
+                }
+            }
+            let service_id = resource_service_id(resource, document);
+            let mut running_nodes = BTreeMap::new();
+            for host in &self.hosts {
+                if let Some(service) = host.services.get(&service_id)
+                    && (!service.is_outside_control() || assigned_nodes.contains_key(&host.name))
+                {
+                    running_nodes.insert(&host.name, service.promoted);
+                }
+            }
+            if assigned_nodes.is_empty() && is_data_available(state, resource) {
+                return Some(format!("{resource} is assigned nowhere: {verdicts:?}"));
             }
             if assigned_nodes != running_nodes {
                 return Some(format!("{resource} is to run on {assigned_nodes:?}, and runs on {running_nodes:?}"));
@@ -144,11 +172,11 @@ impl Sim {
 
     /// Checks globally unique clones: each copy runs exactly on its assigned node. Several copies may run on one node.
     fn misplaced_unique_instance(&self, state: &State) -> Option<String> {
-        let is_unique =
-            |definition: &&InstanceDefinition| definition.clone.as_ref().is_some_and(|clone| clone.globally_unique);
         for (instance, assigned) in &state.assignment {
             let Some((_, definition)) = state.current_definition(&instance.resource) else { continue };
-            let Some(definition) = Some(definition.as_ref()).filter(is_unique) else { continue };
+            if !definition.clone.as_ref().is_some_and(|clone| clone.globally_unique) {
+                continue;
+            }
             let service_id = instance_service_id(instance, definition);
             let running_nodes: Vec<&NodeId> = self
                 .hosts
@@ -173,10 +201,22 @@ impl Sim {
         Some(format!("git is not followed: {target_digest:?} instead of {:?}", self.pushed_digest))
     }
 
-    /// Checks how many log entries the cluster wrote while it was idle: at most `most`.
+    /// Checks how many log entries the cluster wrote while it was idle: at most `max_entries`.
     pub fn check_idle_entries(&mut self, entries: usize, max_entries: usize) {
         if entries > max_entries {
             self.report_violation(Invariant::Rest, format!("{entries} entries although nothing is to do"));
         }
     }
+}
+
+fn have_params_changed(before: &State, after: &State, resource: &ResourceId) -> bool {
+    let Some((_, old)) = before.current_definition(resource) else { return false };
+    let Some((_, new)) = after.current_definition(resource) else { return false };
+    old.resource.params != new.resource.params
+}
+
+/// Whether an online node has the data of a replicated resource. If none has, it is right that no instance runs.
+fn is_data_available(state: &State, resource: &ResourceId) -> bool {
+    let Some(primary) = state.primaries.get(resource) else { return true };
+    primary.joined.iter().any(|node| state.nodes[node].membership == Membership::Online)
 }

@@ -9,9 +9,9 @@ use hafen_state::State;
 
 /// Whether a commit has removed an unmanaged resource. Its services go on running without the cluster.
 fn is_abandoned(before: &State, after: &State, resource: &ResourceId) -> bool {
-    let managed_flag =
-        |state: &State| state.spec().and_then(|spec| spec.resources.get(resource)).map(|document| document.managed);
-    managed_flag(before) == Some(false) && managed_flag(after).is_none()
+    let was_unmanaged =
+        before.spec().and_then(|spec| spec.resources.get(resource)).is_some_and(|document| !document.managed);
+    was_unmanaged && after.spec().is_none_or(|spec| !spec.resources.contains_key(resource))
 }
 
 impl Sim {

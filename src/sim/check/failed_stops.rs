@@ -42,15 +42,9 @@ impl Sim {
         let boot =
             self.newest_state().nodes.get(node).map(|member| member.incarnation.boot.clone()).unwrap_or_default();
         for resource in failed_resources {
-            let was_fenced = |(previous_node, previous_boot): &(NodeId, _)| {
-                before.nodes.get(previous_node).is_some_and(|member| member.fenced_boots.contains(previous_boot))
-            };
-            if self
-                .checker
-                .fenced_for_stop
-                .insert(resource.clone(), (node.clone(), boot.clone()))
-                .as_ref()
-                .is_some_and(was_fenced)
+            let previous = self.checker.fenced_for_stop.insert(resource.clone(), (node.clone(), boot.clone()));
+            if let Some((previous_node, previous_boot)) = previous
+                && before.nodes.get(&previous_node).is_some_and(|member| member.fenced_boots.contains(&previous_boot))
             {
                 self.report_violation(
                     Invariant::Harmless,

@@ -1,5 +1,4 @@
-//! Checks burnt boots, which are boots that were proven off: such a boot starts nothing once it knows this, and it gets
-//! no claims.
+//! Checks boots that were proven off: such a boot starts nothing once it knows this, and it gets no claims.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
@@ -20,13 +19,12 @@ impl Sim {
         }
     }
 
-    /// Checks that a burnt boot never becomes a member again.
+    /// Checks that a fenced boot never becomes a member again.
     pub(super) fn check_no_fenced_members(&mut self, state: &State) {
-        let is_member = |membership| matches!(membership, Membership::Online | Membership::Joining);
-        let rejoined = state
-            .nodes
-            .iter()
-            .find(|(_, node)| is_member(node.membership) && node.fenced_boots.contains(&node.incarnation.boot));
+        let rejoined = state.nodes.iter().find(|(_, node)| {
+            matches!(node.membership, Membership::Online | Membership::Joining)
+                && node.fenced_boots.contains(&node.incarnation.boot)
+        });
         if let Some((name, node)) = rejoined {
             let message = format!("{} of {name} was proven off, and is a member again", node.incarnation.boot);
             self.report_violation(Invariant::Burnt, message);

@@ -1,14 +1,11 @@
 //! Checks that the log accepts a command that relies on a leader's own counts only from the current leader, and that no
 //! node becomes suspect while most voters hear it.
 
-use super::Invariant;
+use super::{Invariant, accepted_commands};
 use crate::faults::Fault;
-use crate::schedule::PlannedFault;
 use crate::world::Sim;
-use crate::world::agents::Behavior;
-use crate::world::machines::SimDaemon;
-use hafen_model::Incarnation;
 use hafen_model::compat::SuspicionCause;
+use hafen_model::{BootId, Incarnation};
 use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
 
 /// A voter hears a node steadily if it heard it during this whole time, ms. Longer than the delay of a suspicion.
@@ -41,12 +38,11 @@ impl Sim {
     pub(super) fn check_leader(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
         // An entry can begin with the start of the leader that its other commands name.
         let mut current_leader = before.leader.as_ref().map(|leader| leader.incarnation.clone());
-        for (command, answer) in entry.commands.iter().zip(answers) {
-            if let (Command::LeaderStart { incarnation, .. }, Ok(())) = (command, answer) {
+        for command in accepted_commands(entry, answers) {
+            if let Command::LeaderStart { incarnation, .. } = command {
                 current_leader = Some(incarnation.clone());
             }
-            let named_leader = leader_of(command).filter(|_| answer.is_ok());
-            if named_leader.is_some_and(|named_leader| current_leader.as_ref() != Some(named_leader)) {
+            if leader_of(command).is_some_and(|named_leader| current_leader.as_ref() != Some(named_leader)) {
                 let message = format!("taken although {current_leader:?} leads: {command:?}");
                 return self.report_violation(Invariant::Leader, message);
             }
@@ -70,43 +66,41 @@ impl Sim {
             if node.membership != Membership::Suspect || previous_membership == Some(Membership::Suspect) {
                 continue;
             }
-            let target = self.host_index(name);
-            let is_voter = |host: &usize| self.hosts[*host].is_voter;
-            let voter_count = (0..self.hosts.len()).filter(is_voter).count();
-            let other_voters = || (0..self.hosts.len()).filter(is_voter).filter(|voter| *voter != target);
-            let heard_by_count = other_voters()
-                .filter(|voter| self.hears_steadily(*voter, target, &node.incarnation.boot, STEADY_CONTACT_MS))
-                .count();
-            let cause = SuspicionCause::parse(&suspicion.reason);
-            if matches!(cause, Some(SuspicionCause::NotHeard { .. } | SuspicionCause::NeverHeard))
-                && heard_by_count > voter_count / 2
-            {
-                return self
-                    .report_violation(Invariant::Suspicion, format!("{name} is suspect although most voters hear it"));
-            }
-            let is_running = self.hosts[target].is_up && self.boot_id(target) == node.incarnation.boot;
-            let is_false_report_fault = |planned: &PlannedFault| {
-                matches!(planned.fault, Fault::DeviceMisbehaves { mode: Behavior::ReportsFalsely, .. })
-            };
-            if matches!(cause, Some(SuspicionCause::PowerReadsOff { .. }))
-                && is_running
-                && !self.faults.iter().any(is_false_report_fault)
-            {
-                return self
-                    .report_violation(Invariant::Suspicion, format!("{name} is suspect although its power is on"));
-            }
-            let hears_count = other_voters()
-                .filter(|voter| self.hears_steadily(target, *voter, &self.boot_id(*voter), STEADY_CONTACT_MS))
-                .count();
-            if matches!(cause, Some(SuspicionCause::HearsTooFewVoters { .. }))
-                && hears_count + usize::from(is_voter(&target)) > voter_count / 2
-            {
-                return self.report_violation(
-                    Invariant::Suspicion,
-                    format!("{name} is suspect although it hears most voters"),
-                );
+            let Some(cause) = SuspicionCause::parse(&suspicion.reason) else { continue };
+            if let Some(fact) = self.fact_against(cause, self.host_index(name), &node.incarnation.boot) {
+                return self.report_violation(Invariant::Suspicion, format!("{name} is suspect although {fact}"));
             }
         }
+    }
+
+    /// Describes the fact that contradicts the cause for which a boot of a host is suspect. None: the cause may be
+    /// true.
+    fn fact_against(&self, cause: SuspicionCause, host: usize, boot: &BootId) -> Option<&'static str> {
+        let other_voters = self.voters().filter(|voter| *voter != host);
+        match cause {
+            SuspicionCause::NotHeard { .. } | SuspicionCause::NeverHeard => {
+                let listeners = other_voters.filter(|voter| self.hears_steadily(*voter, host, boot, STEADY_CONTACT_MS));
+                if self.is_majority(listeners.count()) {
+                    return Some("most voters hear it");
+                }
+            }
+            SuspicionCause::PowerReadsOff { .. } => {
+                let is_running = self.hosts[host].is_up && self.boot_id(host) == *boot;
+                let may_device_lie =
+                    self.faults.iter().any(|planned| planned.fault.host_with_lying_devices().is_some());
+                if is_running && !may_device_lie {
+                    return Some("its power is on");
+                }
+            }
+            SuspicionCause::HearsTooFewVoters { .. } => {
+                let heard = other_voters
+                    .filter(|voter| self.hears_steadily(host, *voter, &self.boot_id(*voter), STEADY_CONTACT_MS));
+                if self.is_majority(heard.count() + usize::from(self.hosts[host].is_voter)) {
+                    return Some("it hears most voters");
+                }
+            }
+        }
+        None
     }
 
     /// Checks that a node which is heard, but does not follow the log, does not stay online for long. Only in schedules
@@ -114,10 +108,10 @@ impl Sim {
     pub fn check_followers(&mut self) {
         let [.., planned] = self.faults.as_slice() else { return };
         let Fault::TcpBlocked { host, duration_ms: ms } = planned.fault else { return };
-        let (starts_at, ends_at) = (planned.at_ms, planned.at_ms + ms);
-        let voters = (0..self.hosts.len()).filter(|other| self.hosts[*other].is_voter);
-        let other_awake_voters = voters.clone().filter(|other| *other != host && self.is_awake(*other)).count();
-        let is_only_fault = self.faults.len() == 1 && other_awake_voters > voters.count() / 2;
+        let starts_at = planned.at_ms;
+        let ends_at = planned.at_ms + ms;
+        let other_awake_voters = self.voters().filter(|voter| *voter != host && self.is_awake(*voter)).count();
+        let is_only_fault = self.faults.len() == 1 && self.is_majority(other_awake_voters);
         if !is_only_fault
             || self.now < starts_at + MAX_UNSUSPECTED_LAG_MS
             || self.now >= ends_at
@@ -125,10 +119,10 @@ impl Sim {
         {
             return;
         }
-        // A node reports its pace only after it knows that all members can read it. Until then it has more time to
-        // catch up.
-        let reports_progress = |daemon: &SimDaemon| self.states[daemon.state_index].feature_level >= SECTIONS_LEVEL;
-        if !self.hosts[host].daemon.as_ref().is_some_and(reports_progress) {
+        // A node reports its log progress only after it knows that all members can read it. Until then it has more time
+        // to catch up.
+        let Some(daemon) = &self.hosts[host].daemon else { return };
+        if self.states[daemon.state_index].feature_level < SECTIONS_LEVEL {
             return;
         }
         let name = self.hosts[host].name.clone();
@@ -141,15 +135,18 @@ impl Sim {
     /// Whether the reports of nodes about each other may be outdated, because messages get lost or are very slow, or
     /// did so until a moment ago.
     fn may_reports_be_stale(&self) -> bool {
-        let stale_until = |planned: &PlannedFault| match planned.fault {
-            Fault::SlowLinks { extra_delay_ms, duration_ms: ms, .. } if extra_delay_ms > STALE_AFTER_MS => {
-                Some(planned.at_ms + ms + extra_delay_ms)
+        for planned in &self.faults {
+            let stale_for_ms = match planned.fault {
+                Fault::SlowLinks { extra_delay_ms, duration_ms, .. } if extra_delay_ms > STALE_AFTER_MS => {
+                    duration_ms + extra_delay_ms
+                }
+                Fault::PacketLoss { duration_ms, .. } => duration_ms + STALE_AFTER_MS,
+                _ => continue,
+            };
+            if (planned.at_ms..=planned.at_ms + stale_for_ms).contains(&self.now) {
+                return true;
             }
-            Fault::PacketLoss { duration_ms: ms, .. } => Some(planned.at_ms + ms + STALE_AFTER_MS),
-            _ => None,
-        };
-        self.faults
-            .iter()
-            .any(|planned| planned.at_ms <= self.now && stale_until(planned).is_some_and(|until| self.now <= until))
+        }
+        false
     }
 }

@@ -68,13 +68,14 @@ pub enum Invariant {
     Suspicion,
     /// A healthy host is never fenced only because an action or a query could not be carried out.
     Harmless,
-    /// No unchecked file lies on a disk, and a service is stopped with its files in place.
+    /// No file is installed without its check, and a service is stopped with its files in place.
     Files,
     /// Only a current replica is promoted, and no `rejoin` drops writes that an operator has not given up.
     Data,
     /// A commit takes no service out of a maintenance or a stop.
     Identity,
-    /// A guest runs once, with all acknowledged writes, on a disk that was made once. DRBD has two primaries only in a move.
+    /// A guest runs once, with all acknowledged writes, on a disk that was created once. DRBD has two primaries only
+    /// during a migration.
     Guests,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
     Quorum,
@@ -113,10 +114,10 @@ impl std::error::Error for Violation {}
 pub struct InvariantChecker {
     /// All epochs that were ever granted.
     pub(super) granted_epochs: BTreeSet<Epoch>,
-    /// The releases that are in progress, by host and claim, with the index at which each was committed.
-    pub(super) pending_releases: BTreeMap<(usize, ClaimKey), (Epoch, Option<LogIndex>)>,
+    /// The releases that are in progress, by host and claim.
+    pending_releases: BTreeMap<(usize, ClaimKey), PendingRelease>,
     release_proposals: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
-    /// Things that ended without a request. The services that depend on them cannot know it yet.
+    /// Services that ended without a request. The services that depend on them cannot know it yet.
     pub(super) died_services: BTreeSet<(usize, ServiceId)>,
     /// The nodes that were ever notified before an operation, by resource and operation.
     pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
@@ -124,24 +125,54 @@ pub struct InvariantChecker {
     pub(super) without_majority_since: BTreeMap<usize, u64>,
     /// When a leader wrote the entry that is now being applied.
     pub entry_written_at: u64,
-    /// The last second in which entries were refused, and their number in that second.
-    pub(super) refusals_in_second: (u64, u32),
+    refused_entries: RateCounter,
     /// How far the agreed time was ahead of the true time when a leader set it, ms.
     pub(super) agreed_time_offset_ms: Option<i64>,
-    /// Things with a reload of unknown outcome. They may run with the old or the new parameters.
+    /// Services with a reload of unknown outcome. They may run with the old or the new parameters.
     pub(super) uncertain_reloads: BTreeSet<(usize, ServiceId)>,
-    /// Things whose stop, demotion or probe was made to fail on a host. Nobody can promise when such a thing is stopped
-    /// there.
+    /// Services whose stop, demotion or probe was made to fail on a host. Nobody can promise when such a service is
+    /// stopped there.
     pub unreliable_stops: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
     fenced_for_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct PendingRelease {
+    epoch: Epoch,
+    /// None: the node has no answer yet.
+    committed_at: Option<LogIndex>,
+}
+
+/// Counts how often something happens within one second of simulated time.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct RateCounter {
+    second: u64,
+    count: u32,
+}
+
+impl RateCounter {
+    /// Counts one occurrence, and returns how many there were in this second.
+    pub fn record(&mut self, now_ms: u64) -> u32 {
+        let second = now_ms / 1_000;
+        if second != self.second {
+            *self = Self { second, count: 0 };
+        }
+        self.count += 1;
+        self.count
+    }
+}
+
+/// The commands of an entry that the log has accepted.
+fn accepted_commands<'a>(entry: &'a Entry, answers: &'a [Result<(), Refusal>]) -> impl Iterator<Item = &'a Command> {
+    entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()).map(|(command, _)| command)
 }
 
 impl InvariantChecker {
     pub fn record_proposal(&mut self, host: usize, id: ProposalId, commands: &[Command]) {
         for command in commands {
             if let Command::Release { key, epoch, .. } = command {
-                self.pending_releases.insert((host, key.clone()), (*epoch, None));
+                self.pending_releases.insert((host, key.clone()), PendingRelease { epoch: *epoch, committed_at: None });
                 self.release_proposals.entry((host, id)).or_default().push(key.clone());
             }
         }
@@ -150,8 +181,10 @@ impl InvariantChecker {
     pub fn record_answer(&mut self, host: usize, id: ProposalId, result: &Result<Applied, ProposeError>) {
         let keys = self.release_proposals.remove(&(host, id)).unwrap_or_default();
         for key in keys {
-            if let (Ok(applied), Some(entry)) = (result, self.pending_releases.get_mut(&(host, key))) {
-                entry.1 = Some(applied.index);
+            if let Ok(applied) = result
+                && let Some(release) = self.pending_releases.get_mut(&(host, key))
+            {
+                release.committed_at = Some(applied.index);
             }
         }
     }
@@ -163,18 +196,20 @@ impl InvariantChecker {
         self.without_majority_since.remove(&host);
     }
 
-    /// Notes a reload that failed, or whose outcome is unknown.
+    /// Records a reload that failed, or whose outcome is unknown.
     pub fn record_uncertain_reload(&mut self, host: usize, service_id: &ServiceId) {
         self.uncertain_reloads.insert((host, Arc::clone(service_id)));
     }
-    /// Notes that a thing moved to another host while it ran.
+
+    /// Records that a service moved to another host while it ran.
     pub fn record_migration(&mut self, from: usize, to: usize, service_id: &ServiceId) {
         self.uncertain_reloads.remove(&(to, Arc::clone(service_id)));
         if self.uncertain_reloads.remove(&(from, Arc::clone(service_id))) {
             self.record_uncertain_reload(to, service_id);
         }
     }
-    /// Notes that a machine lost its power, and with it everything that ran there.
+
+    /// Records that a machine lost its power, and with it everything that ran there.
     pub fn record_crash(&mut self, host: usize) {
         self.uncertain_reloads.retain(|(other, _)| *other != host);
         self.unreliable_stops.retain(|(other, _)| *other != host);
@@ -183,10 +218,12 @@ impl InvariantChecker {
     pub fn record_stop(&mut self, host: usize, service_id: &ServiceId) {
         self.died_services.remove(&(host, Arc::clone(service_id)));
     }
-    /// Notes that a thing starts again. At this point, all nodes that matter know that it had ended.
+
+    /// Records that a service starts again. At this point, all nodes that matter know that it had ended.
     pub fn record_restart(&mut self, service_id: &ServiceId) {
         self.died_services.retain(|(_, died)| died != service_id);
     }
+
     pub fn record_death(&mut self, host: usize, service_id: &ServiceId) {
         self.died_services.insert((host, Arc::clone(service_id)));
     }
@@ -197,10 +234,11 @@ pub(super) struct CheckedAction<'a> {
     pub host: usize,
     pub request: &'a AgentRequest,
     pub key: ClaimKey,
-    /// The committed state; `known` is the part of it that this node has received.
+    /// The newest committed state.
     pub committed_state: Arc<State>,
+    /// The newest state that this node has received.
     pub local_state: Arc<State>,
-    /// The state in which this action was granted, or `truth` if there is no claim.
+    /// The state in which this action was granted, or `committed_state` if there is no claim.
     pub state_at_grant: Arc<State>,
     pub incarnation: Incarnation,
     pub is_isolated: bool,
@@ -290,7 +328,7 @@ impl Sim {
         self.check_fence_targets_boot(&before, entry, answers);
         self.check_failed_moves(&before, state, entry, answers);
         self.check_overrides_follow(&before, state);
-        for (command, _) in entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
+        for command in accepted_commands(entry, answers) {
             self.check_trial_decision(&before, command);
             self.check_failed_stops(&before, command);
             self.apply_data_decision(command);

@@ -1,9 +1,9 @@
 //! Checks that a healthy host is never fenced only because an action or a query could not be carried out.
 
-use super::Invariant;
+use super::{Invariant, accepted_commands};
 use crate::world::Sim;
 use hafen_model::{ActionKind, MonitorResult};
-use hafen_state::{Claim, ClaimKey, Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
+use hafen_state::{Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, State};
 
 impl Sim {
     /// Checks a failed migration: a service that still runs keeps running, and no node is fenced because of a service
@@ -18,27 +18,20 @@ impl Sim {
         if before.feature_level < SECTIONS_LEVEL {
             return;
         }
-        let accepted = entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok());
-        let reports =
-            accepted.filter_map(|(command, _)| if let Command::Report(report) = command { Some(report) } else { None });
-        for report in reports {
-            let (Some(old_claim), Some(new_claim)) = (before.claims.get(&report.key), state.claims.get(&report.key))
-            else {
-                continue;
-            };
+        for command in accepted_commands(entry, answers) {
+            let Command::Report(report) = command else { continue };
+            let Some(old_claim) = before.claims.get(&report.key) else { continue };
+            let Some(new_claim) = state.claims.get(&report.key) else { continue };
             let is_read_only = matches!(report.action, ActionKind::Monitor | ActionKind::Probe);
             let is_running = is_read_only && report.reading == Some(MonitorResult::Running);
             if old_claim.phase == Phase::MigratingTo && is_running && new_claim.phase != Phase::Running {
                 let text = format!("{} runs on after a move that failed, and is not left running", report.key);
                 self.report_violation(Invariant::Harmless, text);
             }
-            let is_running_elsewhere =
-                |(key, claim): (&ClaimKey, &Claim)| key.node != report.key.node && claim.is_running();
             let requests_fencing = new_claim.failure.as_ref().is_some_and(|failure| failure.fence);
-            let runs_elsewhere = state
-                .claims
-                .iter()
-                .any(|(key, claim)| key.instance == report.key.instance && is_running_elsewhere((key, claim)));
+            let runs_elsewhere = state.claims.iter().any(|(key, claim)| {
+                key.instance == report.key.instance && key.node != report.key.node && claim.is_running()
+            });
             if old_claim.is_migration_cleanup() && requests_fencing && runs_elsewhere {
                 let text = format!("{} is to be fenced for a move that failed", report.key.node);
                 self.report_violation(Invariant::Harmless, text);
@@ -48,7 +41,7 @@ impl Sim {
 
     /// Checks that an order to fence one boot of a node never fences another boot.
     pub(super) fn check_fence_targets_boot(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
-        for (command, _) in entry.commands.iter().zip(answers).filter(|(_, answer)| answer.is_ok()) {
+        for command in accepted_commands(entry, answers) {
             let Command::FenceBoot { node, boot, .. } = command else { continue };
             let current_boot = before.nodes.get(node).map(|node| &node.incarnation.boot);
             if current_boot.is_some_and(|current_boot| current_boot != boot) {

@@ -2,13 +2,13 @@
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
-use hafen_model::{ActionKind, NotifyPhase};
-use hafen_state::{ClaimKey, Membership, NoticeStage, State};
-use std::sync::Arc;
+use hafen_model::{ActionKind, Epoch, NotifyPhase};
+use hafen_state::{ClaimKey, Membership, NoticeStage};
 
 impl Sim {
     pub(super) fn check_notified(&mut self, action: &CheckedAction<'_>) {
-        let (kind, request) = (action.request.kind, action.request);
+        let kind = action.request.kind;
+        let request = action.request;
         let resource = &request.instance.resource;
         let me = action.key.node.clone();
         if kind == ActionKind::Notify {
@@ -35,19 +35,21 @@ impl Sim {
         let notified = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
         let missed = notice.copies.active.iter().find(|(id, node)| {
             let key = ClaimKey { instance: id.clone(), node: node.clone() };
-            // Only a copy that was able to answer during the whole time since the announcement counts as missed.
-            let has_notice = |state: &&Arc<State>| state.notices.contains_key(&notice_id);
-            let could_answer =
-                self.states.iter().rev().skip_while(|state| !has_notice(state)).take_while(has_notice).all(|state| {
-                    let is_active = state.claims.get(&key).is_some_and(|claim| claim.is_running());
-                    is_active && state.nodes[node].membership == Membership::Online
-                });
-            could_answer && !notified.contains(node)
+            self.could_answer(&key, notice_id) && !notified.contains(node)
         });
         if let Some((id, node)) = missed {
             let message = format!("{}, but {id} on {node} was never told", action.description);
             self.report_violation(Invariant::Notices, message);
         }
         self.stats.notified_ops += 1;
+    }
+
+    /// Whether an instance was able to answer during the whole time since the announcement of a notice.
+    fn could_answer(&self, key: &ClaimKey, notice_id: Epoch) -> bool {
+        let states_with_notice = self.states.iter().rev().skip_while(|state| !state.notices.contains_key(&notice_id));
+        states_with_notice.take_while(|state| state.notices.contains_key(&notice_id)).all(|state| {
+            state.claims.get(key).is_some_and(|claim| claim.is_running())
+                && state.nodes[&key.node].membership == Membership::Online
+        })
     }
 }

@@ -2,9 +2,9 @@
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
-use crate::world::agents::resource_service_id;
+use crate::world::agents::{ServiceId, resource_service_id};
 use hafen_model::{ActionKind, OrderAction, OrderStrength, ResourceId, Role, Spec};
-use hafen_state::{Claim, ClaimKey, Membership, Phase};
+use hafen_state::{Claim, ClaimKey, Membership, Phase, State};
 use std::fmt;
 
 /// A condition that must hold before another resource starts.
@@ -42,9 +42,9 @@ fn start_prerequisites(spec: &Spec, resource: &ResourceId) -> Vec<StartPrerequis
             prerequisites.extend(primitives.map(|resource| StartPrerequisite { resource, must_be_promoted }));
         }
     }
-    let is_in_spec = |prerequisite: &StartPrerequisite| spec.resources.contains_key(&prerequisite.resource);
     prerequisites.retain(|prerequisite| {
-        is_in_spec(prerequisite) && (prerequisite.must_be_promoted || spec.clone_of(&prerequisite.resource).is_none())
+        spec.resources.contains_key(&prerequisite.resource)
+            && (prerequisite.must_be_promoted || spec.clone_of(&prerequisite.resource).is_none())
     });
     prerequisites
 }
@@ -80,53 +80,61 @@ impl Sim {
         let resource = &action.request.instance.resource;
         let is_promoted =
             self.hosts[action.host].services.get(&action.service_id()).is_some_and(|service| service.promoted);
-        // Another node has taken the resource over, and may have failed to run it since. This action only ends it at its
-        // previous place.
-        let is_taken_over = |(key, claim): (&ClaimKey, &Claim)| {
+        // Another node has taken the resource over, and may have failed to run it since. This action only ends it at
+        // its previous place.
+        let is_taken_over = state.claims_of(resource).any(|(key, claim)| {
             let is_active =
                 matches!(claim.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading);
             key.node != action.key.node && is_active && (!is_promoted || claim.role == Role::Promoted)
-        };
-        if !action.is_isolated && state.claims_of(resource).any(is_taken_over) {
+        });
+        if is_taken_over && !action.is_isolated {
             return;
         }
         // The log has granted this action under a previous target, whose orders may have been different.
-        let granted_at = state.claims.get(&action.key).map(|claim| claim.changed_at);
-        if granted_at
-            .zip(state.target.as_ref())
-            .is_some_and(|(granted_index, target)| granted_index < target.accepted_at)
+        if let Some(claim) = state.claims.get(&action.key)
+            && state.target.as_ref().is_some_and(|target| claim.changed_at < target.accepted_at)
         {
             return;
         }
-        let is_demote = action.request.kind == ActionKind::Demote;
-        let is_ended_by_action = |prerequisite: &StartPrerequisite| {
-            &prerequisite.resource == resource && if prerequisite.must_be_promoted { is_promoted } else { !is_demote }
-        };
-        for dependent in spec
-            .resources
-            .keys()
-            .filter(|dependent| start_prerequisites(spec, dependent).iter().any(is_ended_by_action))
-        {
-            let dependent_claim = state.claims_of(dependent).find(|(key, claim)| {
-                let claim_host = self.host_index(&key.node);
-                let service_id = resource_service_id(dependent, &spec.resources[dependent]);
-                // The order is not guaranteed for a service that an admin has started by hand after its stop.
-                let service = self.hosts[claim_host].services.get(&service_id);
-                let is_alive =
-                    self.hosts[claim_host].is_up && service.is_some_and(|service| !service.is_outside_control());
-                let is_online = action.is_isolated || state.nodes[&key.node].membership == Membership::Online;
-                // Only check claims on the same node: this node may not know yet what the log has just granted to
-                // another one.
-                let is_running_here =
-                    claim.phase == Phase::Running && claim.failure.is_none() && claim_host == action.host;
-                // Ignore services that were started before this order existed.
-                let is_ordered = claim.after.iter().any(|prerequisite| &prerequisite.resource == resource);
-                is_alive && is_online && is_running_here && is_ordered
+        let is_stop = action.request.kind != ActionKind::Demote;
+        for (dependent, document) in &spec.resources {
+            let loses_prerequisite = start_prerequisites(spec, dependent).iter().any(|prerequisite| {
+                &prerequisite.resource == resource && if prerequisite.must_be_promoted { is_promoted } else { is_stop }
             });
-            if let Some((key, _)) = dependent_claim {
-                let message = format!("{} although {key} still needs it", action.description);
-                return self.report_violation(Invariant::Order, message);
+            if !loses_prerequisite {
+                continue;
+            }
+            let service_id = resource_service_id(dependent, document);
+            for (key, claim) in state.claims_of(dependent) {
+                if self.must_stop_first(action, state, key, claim, &service_id) {
+                    let message = format!("{} although {key} still needs it", action.description);
+                    return self.report_violation(Invariant::Order, message);
+                }
             }
         }
+    }
+
+    /// Whether the order guarantees that this dependent service has stopped before the action begins, and it has not.
+    fn must_stop_first(
+        &self,
+        action: &CheckedAction<'_>,
+        state: &State,
+        key: &ClaimKey,
+        claim: &Claim,
+        service_id: &ServiceId,
+    ) -> bool {
+        // Only check claims on the same node: this node may not know yet what the log has just granted to another one.
+        if key.node != action.key.node || claim.phase != Phase::Running || claim.failure.is_some() {
+            return false;
+        }
+        // Ignore services that were started before this order existed.
+        if !claim.after.iter().any(|prerequisite| prerequisite.resource == action.request.instance.resource) {
+            return false;
+        }
+        // The order is not guaranteed for a service that an admin has started by hand after its stop.
+        let machine = &self.hosts[action.host];
+        let is_alive =
+            machine.is_up && machine.services.get(service_id).is_some_and(|service| !service.is_outside_control());
+        is_alive && (action.is_isolated || state.nodes[&key.node].membership == Membership::Online)
     }
 }

@@ -4,7 +4,11 @@
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
 use hafen_model::ActionKind;
-use hafen_state::{Phase, State};
+use hafen_state::{ClaimKey, Phase, State};
+
+fn is_reloading(state: &State, key: &ClaimKey) -> bool {
+    state.claims.get(key).is_some_and(|claim| claim.phase == Phase::Reloading)
+}
 
 impl Sim {
     pub(super) fn check_pinned_parameters(&mut self, action: &CheckedAction<'_>) {
@@ -25,11 +29,10 @@ impl Sim {
         let Some(service) = self.hosts[action.host].services.get(&service_id) else { return };
         // After a failed reload, the service may have the old or the new parameters. The same holds until the end of a
         // reload is reported.
-        let is_reloading =
-            |state: &State| state.claims.get(&action.key).is_some_and(|claim| claim.phase == Phase::Reloading);
         let is_reload_uncertain = self.checker.uncertain_reloads.contains(&(action.host, service_id));
-        let may_have_reloaded =
-            is_reload_uncertain || is_reloading(&action.committed_state) || is_reloading(&action.local_state);
+        let may_have_reloaded = is_reload_uncertain
+            || is_reloading(&action.committed_state, &action.key)
+            || is_reloading(&action.local_state, &action.key);
         // A service that was found running is monitored with the current parameters from git.
         let was_found_running = action.local_state.claims.get(&action.key).is_some_and(|claim| claim.found_by_probe);
         let has_same_params = service.definition.resource.params == request.definition.resource.params;

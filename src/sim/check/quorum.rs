@@ -2,7 +2,6 @@
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
-use crate::world::agents::RunningService;
 use hafen_model::{ActionKind, QuorumLoss};
 use hafen_state::OverrideKind;
 
@@ -51,9 +50,8 @@ impl Sim {
                 continue;
             }
             let machine = &self.hosts[host];
-            let quorum_loss_of = |service: &RunningService| service.definition.resource.quorum_loss;
             // If one service keeps running without a quorum, the others may stay too, because it may need them.
-            if machine.services.values().any(|service| quorum_loss_of(service) != QuorumLoss::Stop)
+            if machine.services.values().any(|service| service.definition.resource.quorum_loss != QuorumLoss::Stop)
                 || self.has_claim_without_quorum(host)
             {
                 continue;
@@ -63,7 +61,10 @@ impl Sim {
             let is_daemon_new =
                 machine.daemon.as_ref().is_some_and(|daemon| self.now - daemon.started_at < STOP_DEADLINE_MS);
             let has_unreliable_stop = self.checker.unreliable_stops.iter().any(|(other, _)| *other == host);
-            if let Some((service_id, _)) = still_running.filter(|_| !is_daemon_new && !has_unreliable_stop) {
+            if let Some((service_id, _)) = still_running
+                && !is_daemon_new
+                && !has_unreliable_stop
+            {
                 let message =
                     format!("{service_id} runs on n{} after {} ms without a quorum", host + 1, self.now - since);
                 self.report_violation(Invariant::Quorum, message);
@@ -72,12 +73,10 @@ impl Sim {
     }
 
     fn hears_majority(&self, host: usize) -> bool {
-        let voter_count = (0..self.hosts.len()).filter(|other| self.hosts[*other].is_voter).count();
-        let is_heard = |other: &usize| {
-            self.hosts[*other].is_voter
-                && (*other == host || (self.heartbeats_reach(*other, host) && self.is_awake(*other)))
-        };
-        (0..self.hosts.len()).filter(is_heard).count() > voter_count / 2
+        let heard = self
+            .voters()
+            .filter(|voter| *voter == host || (self.heartbeats_reach(*voter, host) && self.is_awake(*voter)));
+        self.is_majority(heard.count())
     }
 
     /// Whether a host knows of an own claim on a resource that keeps running without a quorum.

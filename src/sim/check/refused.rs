@@ -28,10 +28,7 @@ impl Sim {
     /// Checks how often commands are refused. A node must retry a refused command at growing intervals, because each
     /// attempt costs a log entry.
     fn check_refusal_rate(&mut self) {
-        let second = self.now / 1_000;
-        let (last_second, count) = self.checker.refusals_in_second;
-        self.checker.refusals_in_second = (second, if last_second == second { count + 1 } else { 1 });
-        if self.checker.refusals_in_second.1 > MAX_REFUSALS_PER_SECOND {
+        if self.checker.refused_entries.record(self.now) > MAX_REFUSALS_PER_SECOND {
             self.report_violation(
                 Invariant::Rest,
                 format!("{MAX_REFUSALS_PER_SECOND} entries were refused within a second"),

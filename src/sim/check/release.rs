@@ -6,10 +6,10 @@ use crate::world::Sim;
 impl Sim {
     pub(super) fn check_release(&mut self, action: &CheckedAction<'_>) {
         let release_key = (action.host, action.key.clone());
-        let Some((released_epoch, index)) = self.checker.pending_releases.get(&release_key).cloned() else { return };
-        let knows_outcome = index.is_some_and(|index| action.local_state.index >= index);
+        let Some(&release) = self.checker.pending_releases.get(&release_key) else { return };
+        let knows_outcome = release.committed_at.is_some_and(|index| action.local_state.index >= index);
         let has_claim_ended =
-            action.local_state.claims.get(&action.key).is_none_or(|claim| claim.epoch != released_epoch);
+            action.local_state.claims.get(&action.key).is_none_or(|claim| claim.epoch != release.epoch);
         if !knows_outcome && !has_claim_ended {
             return self.report_violation(
                 Invariant::Release,

@@ -36,6 +36,7 @@ pub enum ManifestChange {
     RenameClone,
     RenameGroup,
     RenameMember,
+    /// Renames the service that is in no group.
     RenameLoner,
     /// The last member leaves the group, or joins it again.
     Regroup,
@@ -44,7 +45,7 @@ pub enum ManifestChange {
     /// The database loses its `promoteIf` and `rejoin`, or gets them back.
     DropPromoteIf,
     Parameters,
-    /// More services than a commit may stop come or go.
+    /// Adds or removes more services than one commit may stop.
     AddServices,
 }
 
@@ -76,7 +77,11 @@ pub struct SimManifests {
 impl SimManifests {
     fn new(spec: &Spec) -> Self {
         let mut base = spec.clone();
-        (base.resources, base.groups, base.clones, base.locations, base.files) = Default::default();
+        base.resources.clear();
+        base.groups.clear();
+        base.clones.clear();
+        base.locations.clear();
+        base.files = Arc::default();
         Self { base, changes: Vec::new(), previous_changes: Vec::new() }
     }
 
@@ -100,10 +105,10 @@ impl SimManifests {
         if !self.is_in_effect(ManifestChange::RemoveLoner) {
             add_resource(&mut builder, self.current_name(ManifestChange::RenameLoner, ["cron", "jobs"]), STANDALONE_ID);
         }
-        for name in
-            ["extra1", "extra2", "extra3"].into_iter().filter(|_| self.is_in_effect(ManifestChange::AddServices))
-        {
-            add_resource(&mut builder, name, &format!("/run/{name}"));
+        if self.is_in_effect(ManifestChange::AddServices) {
+            for name in ["extra1", "extra2", "extra3"] {
+                add_resource(&mut builder, name, &format!("/run/{name}"));
+            }
         }
         if !self.is_in_effect(ManifestChange::RemoveDatabase) {
             self.add_database(&mut builder);
@@ -112,7 +117,8 @@ impl SimManifests {
         builder.spec
     }
 
-    /// The `promoteIf` and `rejoin` of the database, and a Files document with the configuration of the lone service.
+    /// The `promoteIf` and `rejoin` of the database, and a Files document with the configuration of the standalone
+    /// service.
     fn file_sets(&self, spec: &Spec) -> FileSets {
         let mut sets = template_facts(spec, &BTreeMap::new());
         for (name, resource) in &spec.resources {
@@ -120,7 +126,8 @@ impl SimManifests {
                 sets.services[name].eligible_nodes.iter().map(|node| (node.clone(), Vec::new())).collect();
             let service_id = resource_service_id(name, resource);
             if *service_id == *DATABASE_ID && !self.is_in_effect(ManifestChange::DropPromoteIf) {
-                let (promote_if, rejoin) = (Some(vec!["in-sync".into()]), Some(vec!["rejoin".into()]));
+                let promote_if = Some(vec!["in-sync".into()]);
+                let rejoin = Some(vec!["rejoin".into()]);
                 sets.sets.insert(
                     name.into(),
                     FileSet { promotable: true, promote_if, rejoin, eligible_nodes, ..FileSet::default() },
@@ -129,40 +136,42 @@ impl SimManifests {
                 sets.templates.insert("conf".into(), format!("pid=/run/{name}.pid\n"));
                 let files =
                     [(STANDALONE_CONF.into(), FileSource { template: "conf".into(), ..FileSource::default() })].into();
-                let (parts, service) = (vec![FileSetPart { files, ..FileSetPart::default() }], Some(name.clone()));
+                let parts = vec![FileSetPart { files, ..FileSetPart::default() }];
+                let service = Some(name.clone());
                 let set = FileSet { parts, service, eligible_nodes, on_change: OnChange::Ignore, ..FileSet::default() };
                 sets.sets.insert(FileSetId::Files(format!("{name}-conf")), set);
             }
         }
-        assert!(analyze_file_sets(&mut sets).values().all(Result::is_ok), "the template is right");
+        assert!(analyze_file_sets(&mut sets).values().all(Result::is_ok), "the template is valid");
         if sets.is_empty() { FileSets::default() } else { sets }
     }
 
     fn add_database(&self, builder: &mut SimSpecBuilder) {
-        let (name, clone_name) = (
-            self.current_name(ManifestChange::RenameDatabase, ["pg", "orders"]),
-            self.current_name(ManifestChange::RenameClone, ["pgs", "pair"]),
-        );
+        let name = self.current_name(ManifestChange::RenameDatabase, ["pg", "orders"]);
+        let clone_name = self.current_name(ManifestChange::RenameClone, ["pgs", "pair"]);
         add_resource(builder, name, DATABASE_ID).agent = AgentRef::Ocf { provider: "test".into(), name: "Db".into() };
         let clone = builder.add_clone(clone_name, name);
-        (clone.max, clone.promotable) = (Some(2), Some(Promotable { max: 1, per_node: 1 }));
-        let location_on = |nodes: &[&str]| {
-            Location::new(clone_name, NodeSelector::Names(nodes.iter().map(|node| (*node).into()).collect()))
-        };
+        clone.max = Some(2);
+        clone.promotable = Some(Promotable { max: 1, per_node: 1 });
         let promoted_location = Location {
             role: Some(Role::Promoted),
             strength: Strength::Preferred,
             weight: 10,
-            ..location_on(&["n1", "n2"])
+            ..location_on(clone_name, &["n1", "n2"])
         };
-        let preferred_primary = Location { weight: 5, nodes: location_on(&["n1"]).nodes, ..promoted_location.clone() };
+        let preferred_primary =
+            Location { weight: 5, nodes: location_on(clone_name, &["n1"]).nodes, ..promoted_location.clone() };
         builder.spec.locations = [
-            ("nodes".into(), location_on(&["n1", "n2"])),
+            ("nodes".into(), location_on(clone_name, &["n1", "n2"])),
             ("role".into(), promoted_location),
             ("first".into(), preferred_primary),
         ]
         .into();
     }
+}
+
+fn location_on(resource: &str, nodes: &[&str]) -> Location {
+    Location::new(resource, NodeSelector::Names(nodes.iter().map(|node| (*node).into()).collect()))
 }
 
 fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &str) -> &'b mut Resource {
@@ -175,13 +184,15 @@ fn add_resource<'b>(builder: &'b mut SimSpecBuilder, name: &str, service_id: &st
 fn cluster_spec(variant: u64) -> Spec {
     let names = ["n1", "n2", "n3", "n4", "n5"];
     let mut base = SimSpecBuilder::new(&names[..if variant.is_multiple_of(3) { 5 } else { 3 }]).spec;
-    (base.cluster.fencing.timeout, base.cluster.fencing.max_fences) = (Duration::from_secs(5), 10);
+    base.cluster.fencing.timeout = Duration::from_secs(5);
+    base.cluster.fencing.max_fences = 10;
     base.cluster.max_removals = 2;
     for device in base.devices.values_mut() {
         device.check = Duration::from_secs(5);
     }
     if variant % 2 == 1 {
-        let (deadline, stable) = (Duration::from_secs(2 + variant / 2), Duration::from_secs(1));
+        let deadline = Duration::from_secs(2 + variant / 2);
+        let stable = Duration::from_secs(1);
         base.cluster.confirmation = Some(CommitConfirmation { deadline, stable, by: ConfirmedBy::Health });
     }
     SimManifests::new(&base).spec()
@@ -190,8 +201,9 @@ fn cluster_spec(variant: u64) -> Spec {
 pub fn commit_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed);
     let variant = rng.range(0, CLUSTER_VARIANTS);
-    let (spec, levels) = (cluster_spec(variant), BTreeMap::new());
-    let (mut at, mut faults) = (IN_SYNC_BY_MS, Vec::new());
+    let spec = cluster_spec(variant);
+    let mut at = IN_SYNC_BY_MS;
+    let mut faults = Vec::new();
     for _ in 0..rng.range(1, 6) {
         at += rng.range(50, 3_000);
         for (delay_ms, fault) in random_episode(&spec, &mut rng) {
@@ -203,7 +215,7 @@ pub fn commit_schedule(seed: u64) -> Schedule {
         cluster_id: 3 * CLUSTER_COUNT + variant,
         has_early_faults: false,
         spec,
-        feature_levels: levels,
+        feature_levels: BTreeMap::new(),
         faults,
     }
 }
@@ -212,15 +224,15 @@ fn random_commit(rng: &mut Rng) -> Fault {
     Fault::Commit((0..rng.range(1, 4)).map(|_| *rng.pick(&ManifestChange::ALL)).collect())
 }
 
+fn override_fault(scope: OverrideScope, kind: OverrideKind, rng: &mut Rng) -> Fault {
+    Fault::Override { scope, kind, duration_ms: rng.range(3_000, 14_000) }
+}
+
 /// A few faults that belong together, each with its delay in ms.
 fn random_episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
-    let (host_count, delay) = (spec.nodes.len(), rng.range(100, 4_000));
+    let host_count = spec.nodes.len();
+    let delay = rng.range(100, 4_000);
     let resource = ResourceId::new(*rng.pick(&["pg", "pgs", "shop", "app", "vip", "cron"]));
-    let override_fault = |scope, override_kind, rng: &mut Rng| Fault::Override {
-        scope,
-        kind: override_kind,
-        duration_ms: rng.range(3_000, 14_000),
-    };
     match rng.range(0, 12) {
         0 | 1 => primary_loss_episode(host_count, rng),
         2 => vec![
@@ -246,10 +258,12 @@ fn random_episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
             vec![(0, broken_agent), (50, Fault::Commit(vec![ManifestChange::Parameters, other]))]
         }
         7 => {
-            let ms = rng.range(4_000, 14_000);
-            let broken_agent =
-                |name: &str| Fault::BrokenAgent { resource: name.into(), all_actions: true, duration_ms: ms };
-            vec![(0, broken_agent("cron")), (delay, broken_agent(rng.pick::<&str>(&["cron", "app"])))]
+            let duration_ms = rng.range(4_000, 14_000);
+            let second = ResourceId::new(*rng.pick(&["cron", "app"]));
+            vec![
+                (0, Fault::BrokenAgent { resource: "cron".into(), all_actions: true, duration_ms }),
+                (delay, Fault::BrokenAgent { resource: second, all_actions: true, duration_ms }),
+            ]
         }
         8 => vec![(0, random_commit(rng))],
         _ => match random_fault(spec, &BTreeMap::new(), host_count, rng) {
@@ -308,11 +322,12 @@ impl Sim {
         self.push_manifests(next);
     }
 
-    /// The operator gives up a commit that the cluster refuses.
+    /// Pushes these manifests, unless the cluster would refuse them.
     fn push_manifests(&mut self, next: SimManifests) {
         let spec = next.spec();
         if self.passes_target_check(&spec) {
-            (self.spec, self.manifests) = (spec, Some(next));
+            self.spec = spec;
+            self.manifests = Some(next);
             self.push();
         }
     }
@@ -334,9 +349,12 @@ impl Sim {
     /// An operator runs `hafen rollback`.
     pub fn roll_back(&mut self) {
         let state = Arc::clone(self.newest_state());
-        let (Some(target), Some(last_good)) = (&state.target, state.last_good_spec()) else { return };
+        let Some(target) = &state.target else { return };
+        let Some(last_good) = state.last_good_spec() else { return };
         if self.passes_target_check(last_good) {
-            let (from, by, reason) = (target.revision.clone(), "ann".into(), "a test".into());
+            let from = target.revision.clone();
+            let by = "ann".into();
+            let reason = "a test".into();
             _ = self.submit_as_operator(vec![Command::Rollback { from, by, reason }]);
         }
     }
@@ -344,14 +362,15 @@ impl Sim {
     /// Gives up commits that were accepted one by one, but that the log refuses together because one of them got lost.
     pub fn drop_refused_commits(&mut self) {
         let state = Arc::clone(self.newest_state());
-        if let Some(spec) =
-            state.spec().filter(|_| self.manifests.is_some() && state.detect_renames(&self.spec).is_err())
+        if let Some(spec) = state.spec()
+            && self.manifests.is_some()
+            && state.detect_renames(&self.spec).is_err()
         {
             self.spec = Spec::clone(spec);
         }
     }
 
-    /// Checks that the lone service is stopped with the configuration that it was started with.
+    /// Checks that the standalone service is stopped with the configuration that it was started with.
     pub fn check_stop_files(&mut self, host: usize, request: &AgentRequest) {
         let resource = &request.instance.resource;
         if *resource_service_id(resource, &request.definition.resource) != *STANDALONE_ID {
@@ -375,7 +394,7 @@ impl Sim {
         }
     }
 
-    /// The thing that a resource of the first commit runs, whatever it is called by now.
+    /// The service that a resource of the first commit runs, whatever its name is now.
     pub fn original_service_id(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
         let first_spec = SimManifests::new(&self.spec).spec();
         first_spec.resources.get(name).map(|resource| resource_service_id(name, resource))

@@ -1,5 +1,6 @@
 //! The faults of the simulated world, and the actions of operators.
 
+mod display;
 pub(crate) mod recovery;
 
 use super::commits::ManifestChange;
@@ -14,7 +15,6 @@ use hafen_state::query::definition_of;
 use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, OverrideScope, SECTIONS_LEVEL};
 use recovery::RecoveryStep;
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::Arc;
 
 /// A fault, or an action of an operator. Times in ms.
@@ -33,7 +33,7 @@ pub enum Fault {
     },
     /// An operator promotes a replica of each database that has no current one online.
     AcceptLoss,
-    /// The starts of a resource fail on all hosts. With `stops`, all its actions do.
+    /// The starts of a resource fail on all hosts. With `all_actions`, all its actions do.
     BrokenAgent {
         resource: ResourceId,
         all_actions: bool,
@@ -87,14 +87,14 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// No message from `host` reaches `other`. If `both` is set, the other direction is cut too.
+    /// No message from `host` reaches `other`. With `both_directions`, none comes back either.
     LinkCut {
         host: usize,
         other: usize,
         both_directions: bool,
         duration_ms: u64,
     },
-    /// The hosts whose bit is set in `sides` and the other hosts cannot reach each other.
+    /// The hosts whose bit is set in `side_mask` and the other hosts cannot reach each other.
     Partition {
         side_mask: u64,
         duration_ms: u64,
@@ -144,7 +144,7 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// No agent can be executed on the hosts whose bit is set in `hosts`, for example because their directory is
+    /// No agent can be executed on the hosts whose bit is set in `host_mask`, for example because their directory is
     /// missing or the disk is full.
     AgentsUnavailable {
         host_mask: u64,
@@ -164,12 +164,12 @@ pub enum Fault {
         host: usize,
         resource: ResourceId,
     },
-    /// The machine is set back to a snapshot of its memory and disk that is `ms` old.
+    /// The machine is set back to a snapshot of its memory and disk that is `duration_ms` old.
     SnapshotRestored {
         host: usize,
         duration_ms: u64,
     },
-    /// An operator continues the cluster on one node alone. The other nodes come back after `back`.
+    /// An operator continues the cluster on one node alone. The other nodes come back after `duration_ms`.
     Recover {
         host: usize,
         duration_ms: u64,
@@ -190,7 +190,7 @@ pub enum Fault {
     PushClone {
         duration_ms: u64,
     },
-    /// An operator sets an override, and removes it after `ms`.
+    /// An operator sets an override, and removes it after `duration_ms`.
     Override {
         scope: OverrideScope,
         kind: OverrideKind,
@@ -216,6 +216,12 @@ pub enum Fault {
 pub const FOREVER_MS: u64 = 100_000_000;
 
 impl Fault {
+    /// The host whose fencing devices this fault makes report something false.
+    pub fn host_with_lying_devices(&self) -> Option<usize> {
+        let Self::DeviceMisbehaves { host, mode: Behavior::ReportsFalsely, .. } = self else { return None };
+        Some(*host)
+    }
+
     /// The duration of the fault, ms.
     pub fn duration_ms(&self) -> u64 {
         match self {
@@ -267,186 +273,6 @@ impl Fault {
             | Self::FenceRequested { .. }
             | Self::Leaves { .. }
             | Self::Upgrade { .. } => 0,
-        }
-    }
-}
-
-impl fmt::Display for Fault {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let host_name = |host: &usize| format!("n{}", host + 1);
-        let duration_suffix = |duration_ms: &u64| {
-            if *duration_ms >= FOREVER_MS { String::new() } else { format!(" for {duration_ms} ms") }
-        };
-        match self {
-            Self::PowerCut { host, duration_ms } => {
-                write!(f, "{} loses its power{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::PrimaryPowerCut { duration_ms } => write!(f, "the primary loses its power for {duration_ms} ms"),
-            Self::AllPowerCut { duration_ms } => {
-                write!(f, "every node loses its power; they boot after {duration_ms} ms")
-            }
-            Self::DaemonKilled { host, duration_ms } => {
-                write!(f, "the daemon of {} is killed for {duration_ms} ms", host_name(host))
-            }
-            Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", host_name(host)),
-            Self::MachinePaused { host, duration_ms } => {
-                write!(f, "{} stands still{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::DaemonStalled { host, duration_ms } => {
-                write!(f, "the daemon of {} stands still{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::Isolated { host, duration_ms } => {
-                write!(f, "{} loses its network{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::LinkCut { host, other, both_directions: true, duration_ms } => {
-                write!(
-                    f,
-                    "the link between {} and {} is cut{}",
-                    host_name(host),
-                    host_name(other),
-                    duration_suffix(duration_ms)
-                )
-            }
-            Self::LinkCut { host, other, both_directions: false, duration_ms } => {
-                write!(
-                    f,
-                    "nothing comes through from {} to {}{}",
-                    host_name(host),
-                    host_name(other),
-                    duration_suffix(duration_ms)
-                )
-            }
-            Self::Partition { side_mask, duration_ms } => {
-                write!(f, "the network splits{} (sides {:b})", duration_suffix(duration_ms), side_mask & 0x1FF)
-            }
-            Self::InboundBlocked { host, duration_ms } => {
-                write!(f, "{} receives nothing{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::PacketLoss { percent, duration_ms } => {
-                write!(f, "{percent} % of all messages are lost{}", duration_suffix(duration_ms))
-            }
-            Self::SlowLinks { host, extra_delay_ms, duration_ms } => write!(
-                f,
-                "the links of {} are {extra_delay_ms} ms slower{}",
-                host_name(host),
-                duration_suffix(duration_ms)
-            ),
-            Self::LeaderStepsDown => write!(f, "the leader steps down"),
-            Self::LostReplies { count } => write!(f, "the next {count} answers of the log are lost"),
-            Self::DiskStalls { host, duration_ms } => {
-                write!(f, "the disk of {} stalls{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::OldDisk { host, entries, duration_ms } => {
-                write!(
-                    f,
-                    "{} boots after {duration_ms} ms from a disk that is {entries} entries older",
-                    host_name(host)
-                )
-            }
-            Self::ClockJumps { host, jump_ms } => {
-                write!(f, "the wall clock of {} jumps by {jump_ms} ms", host_name(host))
-            }
-            Self::ServiceDies { resource } => write!(f, "{resource} dies"),
-            Self::AgentMisbehaves { host, resource, kind, mode } => {
-                write!(f, "the next {kind} of {resource} on {} will {mode}", host_name(host))
-            }
-            Self::TcpBlocked { host, duration_ms } => {
-                write!(f, "the TCP port of {} is closed{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::AgentsUnavailable { host_mask, duration_ms } => {
-                let host_names: Vec<_> =
-                    (0..9).filter(|host| (host_mask >> host) & 1 == 1).map(|host| host_name(&host)).collect();
-                write!(f, "no agent can be run on {}{}", host_names.join(", "), duration_suffix(duration_ms))
-            }
-            Self::DeviceMisbehaves { host, mode, duration_ms } => {
-                write!(f, "the devices of {} {mode}{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::StartedByHand { host, resource } => {
-                write!(f, "somebody starts {resource} on {} by hand", host_name(host))
-            }
-            Self::MovedByHand { host, resource } => {
-                write!(f, "somebody moves {resource} to {} by hand", host_name(host))
-            }
-            Self::SnapshotRestored { host, duration_ms } => {
-                write!(f, "a snapshot of {} is made, and restored after {duration_ms} ms", host_name(host))
-            }
-            Self::Recover { host, duration_ms } => {
-                write!(
-                    f,
-                    "{} is made to go on alone; the others are gone{}",
-                    host_name(host),
-                    duration_suffix(duration_ms)
-                )
-            }
-            Self::BecomesLearner { host, duration_ms } => {
-                write!(f, "{} does not vote{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::PushParams { resource } => write!(f, "git changes a parameter of {resource}"),
-            Self::PushRemoval { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
-            Self::PushRename => write!(f, "git renames web"),
-            Self::PushHigherCloneMax => write!(f, "git allows one more copy of each clone"),
-            Self::PushClone { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
-            Self::Override { scope, kind, duration_ms } => {
-                write!(f, "{}{}", DisplayOverride(scope, kind), duration_suffix(duration_ms))
-            }
-            Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
-            Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
-            Self::Revert => write!(f, "a commit undoes the last one"),
-            Self::Rollback => write!(f, "an operator rolls back"),
-            Self::ReplicasLag { duration_ms, hangs: false } => {
-                write!(f, "the replicas lag{}", duration_suffix(duration_ms))
-            }
-            Self::ReplicasLag { duration_ms, hangs: true } => {
-                write!(f, "the replicas hang{}", duration_suffix(duration_ms))
-            }
-            Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
-            Self::BrokenAgent { resource, all_actions, duration_ms } => {
-                write!(
-                    f,
-                    "every {} of {resource} fails{}",
-                    if *all_actions { "action" } else { "start" },
-                    duration_suffix(duration_ms)
-                )
-            }
-            Self::PowerCutWithDevices { host, duration_ms } => {
-                write!(f, "{} and its devices lose their power{}", host_name(host), duration_suffix(duration_ms))
-            }
-            Self::TemplateChange(text) => write!(f, "the templates say `{text}`"),
-            Self::DiskFull { host, duration_ms } => {
-                write!(f, "{} has no room for files for {duration_ms} ms", host_name(host))
-            }
-            Self::CrashWhileWriting { host, steps, .. } => {
-                write!(f, "{} will die after {steps} steps with files", host_name(host))
-            }
-            Self::Move { resource, host } => write!(f, "{resource} is moved to {}", host_name(host)),
-            Self::Cleanup => write!(f, "failures are cleaned up"),
-            Self::FenceRequested { host } => write!(f, "somebody asks for {} to be fenced", host_name(host)),
-            Self::Leaves { host } => write!(f, "{} is asked to leave", host_name(host)),
-            Self::Upgrade { host } => write!(f, "{} gets a newer program", host_name(host)),
-        }
-    }
-}
-
-/// Shows an override in the wording of the story.
-struct DisplayOverride<'a>(&'a OverrideScope, &'a OverrideKind);
-
-impl fmt::Display for DisplayOverride<'_> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.0 {
-            OverrideScope::Cluster => write!(f, "the cluster ")?,
-            OverrideScope::Node(node) => write!(f, "{node} ")?,
-            OverrideScope::Resource(resource) => write!(f, "{resource} ")?,
-        }
-        match self.1 {
-            OverrideKind::Drain => write!(f, "is drained"),
-            OverrideKind::Maintenance => write!(f, "is in maintenance"),
-            OverrideKind::Ban { node } => write!(f, "is kept off {node}"),
-            OverrideKind::Stop => write!(f, "is to be stopped"),
-            OverrideKind::Disarm => write!(f, "lets its watchdog go"),
-            OverrideKind::Suspend => write!(f, "follows no other commit"),
-            OverrideKind::Move { to } => write!(f, "is moved to {to}"),
-            OverrideKind::Shutdown => write!(f, "goes down"),
-            OverrideKind::Fence | OverrideKind::TestFence { .. } => write!(f, "is to be fenced"),
         }
     }
 }
@@ -531,8 +357,7 @@ impl Sim {
             }
             Fault::ServiceDies { resource } => {
                 if let Some(service_id) = self.spec_service_id(&resource) {
-                    let is_running = |host: &usize| self.hosts[*host].services.contains_key(&service_id);
-                    let running: Vec<usize> = (0..self.hosts.len()).filter(is_running).collect();
+                    let running = self.hosts_running(&service_id);
                     if !running.is_empty() {
                         let host = *self.rng.pick(&running);
                         self.kill_service(host, &service_id);
@@ -589,26 +414,15 @@ impl Sim {
                     self.push();
                 }
             }
-            // Skip this below that feature level: older programs apply the limit under which the copies were granted.
+            // Skip this below that feature level: older versions apply the limit under which the copies were granted.
             Fault::PushHigherCloneMax if self.newest_state().feature_level < SECTIONS_LEVEL => {}
             Fault::PushHigherCloneMax => {
-                self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()).for_each(|max| *max += 1);
+                for max in self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()) {
+                    *max += 1;
+                }
                 self.push();
             }
-            Fault::PushClone { duration_ms } => {
-                if self.spec.resources.contains_key("web") && !self.spec.clones.contains_key("webs") {
-                    let mut clone = self
-                        .spec
-                        .clones
-                        .get("ms")
-                        .cloned()
-                        .unwrap_or_else(|| super::build::SimSpecBuilder::new(&[]).add_clone("c", "web").clone());
-                    (clone.resource, clone.promotable, clone.notify) = ("web".into(), None, false);
-                    self.spec.clones.insert("webs".into(), clone);
-                    self.push();
-                    self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RemoveClone));
-                }
-            }
+            Fault::PushClone { duration_ms } => self.push_clone_of_web(duration_ms),
             Fault::Override { scope, kind, duration_ms } => {
                 let scope = match scope {
                     OverrideScope::Resource(name) => OverrideScope::Resource(group_or_self(&self.spec, &name)),
@@ -626,29 +440,51 @@ impl Sim {
             Fault::DiskFull { host, duration_ms } => self.hosts[host].disk.full_until = self.now + duration_ms,
             Fault::CrashWhileWriting { host, steps, cuts_power } => {
                 let disk = &mut self.hosts[host].disk;
-                (disk.memory.steps_left, disk.cuts_power) = (Some(steps), cuts_power);
+                disk.memory.steps_left = Some(steps);
+                disk.cuts_power = cuts_power;
             }
             Fault::Move { resource, host } => {
-                let (name, to) = (group_or_self(&self.spec, &resource), self.hosts[host].name.clone());
+                let name = group_or_self(&self.spec, &resource);
+                let to = self.hosts[host].name.clone();
                 _ = self.set_override(OverrideScope::Resource(name), OverrideKind::Move { to });
             }
             Fault::Cleanup => self.clear_failures(),
-            Fault::FenceRequested { host } => {
-                let node = self.hosts[host].name.clone();
-                if self.newest_state().feature_level < SECTIONS_LEVEL {
-                    _ = self.set_override(OverrideScope::Node(node), OverrideKind::Fence);
-                } else {
-                    let (boot, by, reason) = (self.boot_seen_by_operator(host), "ann".into(), "a test".into());
-                    let command = Command::FenceBoot { node, boot, test_level: None, by, reason, expires_ms: None };
-                    _ = self.submit_as_operator(vec![command]);
-                }
-            }
+            Fault::FenceRequested { host } => self.request_fencing(host),
             Fault::Leaves { host } => self.send_to_daemon(host, Event::Stop),
             Fault::Upgrade { host } => {
                 self.hosts[host].feature_level = FEATURE_LEVEL;
                 self.send_to_daemon(host, Event::Restart);
             }
         }
+    }
+
+    /// Pushes a commit that turns `web` into a clone, and reverts it after a while.
+    fn push_clone_of_web(&mut self, duration_ms: u64) {
+        if !self.spec.resources.contains_key("web") || self.spec.clones.contains_key("webs") {
+            return;
+        }
+        let template = self.spec.clones.get("ms").cloned().unwrap_or_else(|| CloneSpec::new("web"));
+        let clone = CloneSpec { resource: "web".into(), promotable: None, notify: false, ..template };
+        self.spec.clones.insert("webs".into(), clone);
+        self.push();
+        self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RemoveClone));
+    }
+
+    /// An operator runs `hafen fence`.
+    fn request_fencing(&mut self, host: usize) {
+        let node = self.hosts[host].name.clone();
+        if self.newest_state().feature_level < SECTIONS_LEVEL {
+            _ = self.set_override(OverrideScope::Node(node), OverrideKind::Fence);
+            return;
+        }
+        _ = self.submit_as_operator(vec![Command::FenceBoot {
+            node,
+            boot: self.boot_seen_by_operator(host),
+            test_level: None,
+            by: "ann".into(),
+            reason: "a test".into(),
+            expires_ms: None,
+        }]);
     }
 
     fn break_agent_everywhere(&mut self, resource: &ResourceId, all_actions: bool, duration_ms: u64) {
@@ -675,7 +511,9 @@ impl Sim {
 
     fn cut_links_where(&mut self, duration_ms: u64, is_cut: impl Fn(usize, usize) -> bool) {
         let pairs: Vec<_> = self.host_pairs().filter(|(a, b)| is_cut(*a, *b)).collect();
-        pairs.iter().for_each(|pair| *self.cut_links.entry(*pair).or_default() += 1);
+        for pair in &pairs {
+            *self.cut_links.entry(*pair).or_default() += 1;
+        }
         self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreLinks(pairs)));
     }
 
@@ -714,21 +552,11 @@ impl Sim {
         let Some(service_id) = self.spec_service_id(resource) else { return };
         let is_migratable = self.spec.resources.get(resource).is_some_and(|resource| resource.migratable);
         let state = self.newest_state();
-        // The cluster does not probe a node that has no running daemon or must not run resources.
-        let is_probed = |host: usize| {
-            let name = &self.hosts[host].name;
-            let node = state.nodes.get(name).filter(|node| node.membership == Membership::Online);
-            let is_current_boot = node.is_some_and(|node| node.incarnation.boot == self.boot_id(host));
-            let runs_resources = self.spec.nodes.get(name).is_some_and(|node| node.role.runs_resources());
-            is_current_boot && runs_resources && self.is_awake(host) && self.hosts[host].exclusion.is_none()
-        };
-        let is_busy =
-            |host: usize| self.hosts[host].running_actions.values().any(|action| action.service_id() == service_id);
-        let running_hosts: Vec<usize> =
-            (0..self.hosts.len()).filter(|host| self.hosts[*host].services.contains_key(&service_id)).collect();
-        let [from] = running_hosts[..] else { return };
-        let can_move =
-            is_migratable && from != to && is_probed(from) && is_probed(to) && !is_busy(from) && !is_busy(to);
+        let [from] = self.hosts_running(&service_id)[..] else { return };
+        let can_move = is_migratable
+            && from != to
+            && self.allows_manual_move(from, &service_id)
+            && self.allows_manual_move(to, &service_id);
         let is_claimed_at_source = state.claims_of(resource).all(|(key, claim)| {
             key.node == self.hosts[from].name && claim.is_running() && key.instance.number.is_none()
         });
@@ -745,6 +573,18 @@ impl Sim {
         }
     }
 
+    /// Whether a host can be one end of a manual move: no agent works on the service there, and the cluster probes the
+    /// host. It does not probe a node that has no running daemon or must not run resources.
+    fn allows_manual_move(&self, host: usize, service_id: &ServiceId) -> bool {
+        let machine = &self.hosts[host];
+        let Some(node) = self.newest_state().nodes.get(&machine.name) else { return false };
+        node.membership == Membership::Online
+            && node.incarnation.boot == self.boot_id(host)
+            && self.spec.nodes.get(&machine.name).is_some_and(|node| node.role.runs_resources())
+            && self.is_log_participant(host)
+            && !machine.running_actions.values().any(|action| action.service_id() == *service_id)
+    }
+
     fn remove_web(&mut self) -> Option<Resource> {
         let removed = self.spec.resources.remove("web")?;
         self.spec.orders.remove("db-web");
@@ -754,7 +594,8 @@ impl Sim {
     }
 
     fn set_override(&mut self, scope: OverrideScope, kind: OverrideKind) -> bool {
-        let (by, reason) = ("ann".into(), "a test".into());
+        let by = "ann".into();
+        let reason = "a test".into();
         self.submit_as_operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }])
     }
 
@@ -788,8 +629,10 @@ impl Sim {
         self.pushed_digest = Some(digest);
         let total = chunks.len() as u32;
         let parent = self.newest_state().target.as_ref().map(|target| target.revision.clone());
-        let chunk_command = |(number, bytes)| Command::SpecChunk { digest, number: number as u32, total, bytes };
-        let mut commands: Vec<Command> = chunks.into_iter().enumerate().map(chunk_command).collect();
+        let mut commands = Vec::new();
+        for (number, bytes) in (0..).zip(chunks) {
+            commands.push(Command::SpecChunk { digest, number, total, bytes });
+        }
         let revision = Revision::new(format!("{:010x}{:030x}", self.last_serial, 0));
         commands.extend(self.promotion_score_commands());
         let is_current = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
@@ -808,24 +651,27 @@ impl Sim {
 
     /// The promotion scores that the agents of promotable resources report for each node.
     pub fn promotion_score_commands(&self) -> Vec<Command> {
-        let nodes = self.newest_state().nodes.keys().enumerate();
-        let score = |(index, node): (usize, &NodeId)| Command::SetAttribute {
-            node: node.clone(),
-            boot: None,
-            name: "master-drbd".into(),
-            value: Some((10 + index).to_string()),
-        };
-        nodes.map(score).collect()
+        let mut commands = Vec::new();
+        for (index, node) in self.newest_state().nodes.keys().enumerate() {
+            commands.push(Command::SetAttribute {
+                node: node.clone(),
+                boot: None,
+                name: "master-drbd".into(),
+                value: Some((10 + index).to_string()),
+            });
+        }
+        commands
     }
 
+    /// The hosts that should take part in the cluster and have another membership than this one.
     pub fn hosts_not_in(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
-        let state = self.newest_state();
-        let membership_of =
-            |host: &'_ crate::world::machines::SimHost| state.nodes.get(&host.name).map(|node| node.membership);
-        let active_hosts = self.hosts.iter().filter(|host| !host.stays_off && host.exclusion.is_none());
-        active_hosts
-            .map(|host| (&host.name, membership_of(host)))
-            .filter(|(_, actual)| *actual != Some(membership))
-            .collect()
+        let mut hosts = BTreeMap::new();
+        for host in &self.hosts {
+            let actual = self.newest_state().nodes.get(&host.name).map(|node| node.membership);
+            if !host.stays_off && host.exclusion.is_none() && actual != Some(membership) {
+                hosts.insert(&host.name, actual);
+            }
+        }
+        hosts
     }
 }

@@ -1,12 +1,10 @@
 //! Undoes faults after a while, and ends all faults before the final checks.
 
-use super::Fault;
-use crate::schedule::PlannedFault;
 use crate::world::agents::{Behavior, ServiceId};
 use crate::world::excluded_hosts::MachineSnapshot;
 use crate::world::{Sim, SimEvent};
 use hafen_model::*;
-use hafen_state::{Command, NodeState, OverrideKind, OverrideScope};
+use hafen_state::{Command, OverrideKind, OverrideScope};
 
 /// In one seed of this many, a machine is lost for good when the faults end. The others must continue without it.
 const PERMANENT_LOSS_ONE_IN: u64 = 4;
@@ -38,13 +36,14 @@ impl Sim {
     pub fn apply_recovery(&mut self, step: RecoveryStep) {
         match step {
             RecoveryStep::RestoreLinks(pairs) => {
-                let is_still_cut = |count: &mut usize| {
-                    *count -= 1;
-                    *count > 0
-                };
-                self.cut_links.retain(|pair, count| !pairs.contains(pair) || is_still_cut(count));
+                for pair in &pairs {
+                    if let Some(fault_count) = self.cut_links.get_mut(pair) {
+                        *fault_count -= 1;
+                    }
+                }
+                self.cut_links.retain(|_, fault_count| *fault_count > 0);
             }
-            RecoveryStep::RestoreTcp(pairs) => pairs.iter().for_each(|pair| _ = self.tcp_cut_links.remove(pair)),
+            RecoveryStep::RestoreTcp(pairs) => self.tcp_cut_links.retain(|pair| !pairs.contains(pair)),
             RecoveryStep::EndPacketLoss => self.lossy_links.clear(),
             RecoveryStep::EndSlowLinks(host) => self.hosts[host].extra_delay_ms = 0,
             RecoveryStep::FixDevices(host) => self.hosts[host].device_behavior = Behavior::Works,
@@ -86,26 +85,31 @@ impl Sim {
                 }
             }
             RecoveryStep::Cleanup => {
-                // An operator switches on the hosts that stayed off, for example because they were fenced late or
-                // repeatedly, or because the executor is gone. He also restarts a boot that a device wrongly reported
-                // as off.
-                for host in 0..self.hosts.len() {
-                    let boot = self.boot_id(host);
-                    let state = self.newest_state();
-                    let is_fenced =
-                        state.nodes.get(&self.hosts[host].name).is_some_and(|node| node.fenced_boots.contains(&boot));
-                    if self.are_faults_over() && !self.hosts[host].stays_off {
-                        if !self.hosts[host].is_powered {
-                            self.power_on(host);
-                        } else if is_fenced && self.hosts[host].is_up {
-                            self.crash(host);
-                            self.power_on(host);
-                        }
-                    }
+                if self.are_faults_over() {
+                    self.restart_stranded_hosts();
                 }
                 self.clear_failures();
                 self.allow_rejoins();
                 self.accept_losses();
+            }
+        }
+    }
+
+    /// An operator switches on the hosts that stayed off, for example because they were fenced late or repeatedly, or
+    /// because the executor is gone. The operator also restarts a boot that a device wrongly reported as off.
+    fn restart_stranded_hosts(&mut self) {
+        for host in 0..self.hosts.len() {
+            let machine = &self.hosts[host];
+            if machine.stays_off {
+                continue;
+            }
+            let node = self.newest_state().nodes.get(&machine.name);
+            let is_fenced = node.is_some_and(|node| node.fenced_boots.contains(&self.boot_id(host)));
+            if !machine.is_powered {
+                self.power_on(host);
+            } else if is_fenced && machine.is_up {
+                self.crash(host);
+                self.power_on(host);
             }
         }
     }
@@ -122,27 +126,34 @@ impl Sim {
         }
     }
 
-    /// Whether the cluster can continue without this host. Three conditions must hold. The other voters are a majority
-    /// that has all committed entries. Another node may run resources. The host can be proven off without an operator:
-    /// the cluster does not use devices that reported something false, and a lease counts only if the boot has armed
-    /// its watchdog and is not about to withdraw that report.
+    /// Whether the cluster can continue without this host: the other voters are a majority that has all committed
+    /// entries, another node may run resources, and the host can be proven off.
     pub(crate) fn is_dispensable(&self, host: usize) -> bool {
         let name = &self.hosts[host].name;
-        let voter_count = (0..self.hosts.len()).filter(|other| self.hosts[*other].is_voter).count();
-        let comes_back = |other: &usize| !self.log.has_old_disk[*other] && !self.hosts[*other].stays_off;
-        let is_other_voter = |other: &usize| *other != host && self.hosts[*other].is_voter && comes_back(other);
-        let remaining_voters = (0..self.hosts.len()).filter(is_other_voter).count();
-        let is_other_runner = |(other, node): (&NodeId, &NodeDefinition)| other != name && node.role.runs_resources();
-        let node_state = self.newest_state().nodes.get(name);
-        let is_false_report_fault = |planned: &PlannedFault| matches!(planned.fault, Fault::DeviceMisbehaves { host: faulty_host, mode: Behavior::ReportsFalsely, .. } if faulty_host == host);
-        let has_false_report = self.hosts[host].falsely_fenced_boot.is_some()
-            || self.faults.iter().any(is_false_report_fault)
-            || node_state.is_some_and(|node| !node.contradicted_boots.is_empty());
-        let is_armed = |node: &NodeState| node.incarnation.boot == self.boot_id(host) && node.watchdog.is_some();
-        let is_watchdog_report = |command: &Command| matches!(command, Command::Watchdog { node, .. } if node == name);
-        let is_leased = node_state.is_some_and(is_armed) && !self.is_command_in_flight(is_watchdog_report);
-        let can_be_proven_off = !has_false_report && (!self.has_watchdogs || is_leased);
-        remaining_voters > voter_count / 2 && self.spec.nodes.iter().any(is_other_runner) && can_be_proven_off
+        let other_voters = self.voters().filter(|voter| *voter != host);
+        let remaining_voters =
+            other_voters.filter(|voter| !self.log.has_old_disk[*voter] && !self.hosts[*voter].stays_off);
+        self.is_majority(remaining_voters.count())
+            && self.spec.nodes.iter().any(|(other, node)| other != name && node.role.runs_resources())
+            && self.can_be_proven_off(host)
+    }
+
+    /// Whether a host can be proven off without an operator. The cluster does not use devices that reported something
+    /// false. A lease counts only if the boot has armed its watchdog and is not about to withdraw that report.
+    fn can_be_proven_off(&self, host: usize) -> bool {
+        let name = &self.hosts[host].name;
+        let node = self.newest_state().nodes.get(name);
+        if self.hosts[host].falsely_fenced_boot.is_some()
+            || self.faults.iter().any(|planned| planned.fault.host_with_lying_devices() == Some(host))
+            || node.is_some_and(|node| !node.contradicted_boots.is_empty())
+        {
+            return false;
+        }
+        if !self.has_watchdogs {
+            return true;
+        }
+        node.is_some_and(|node| node.incarnation.boot == self.boot_id(host) && node.watchdog.is_some())
+            && !self.is_command_in_flight(|command| matches!(command, Command::Watchdog { node, .. } if node == name))
     }
 
     /// Ends all faults.
@@ -162,7 +173,9 @@ impl Sim {
             machine.device_behavior = Behavior::Works;
             machine.extra_delay_ms = 0;
             machine.exec_fails_until = 0;
-            (machine.paused_until, machine.stalled_until, machine.disk_stalled_until) = (0, 0, 0);
+            machine.paused_until = 0;
+            machine.stalled_until = 0;
+            machine.disk_stalled_until = 0;
             let boot = machine.boot_count;
             if !machine.is_up && !machine.stays_off {
                 self.power_on(host);
@@ -183,22 +196,13 @@ mod tests {
     use super::*;
     use crate::build::SimSpecBuilder;
     use crate::schedule::Schedule;
-    use std::collections::BTreeMap;
 
     #[test]
     fn a_node_that_withdraws_its_watchdog_report_is_not_lost_for_good() {
         let names = ["n1", "n2", "n3"];
         let mut builder = SimSpecBuilder::new(&names);
         names.iter().for_each(|node| builder.watchdog(node));
-        let (levels, faults) = (BTreeMap::new(), Vec::new());
-        let mut sim = Sim::new(&Schedule {
-            seed: 1,
-            cluster_id: 1,
-            has_early_faults: false,
-            spec: builder.spec,
-            feature_levels: levels,
-            faults,
-        });
+        let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
         sim.run_until(10_000).unwrap();
         assert!(sim.is_dispensable(1));
         let incarnation = sim.newest_state().nodes["n2"].incarnation.clone();

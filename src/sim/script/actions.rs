@@ -24,7 +24,7 @@ pub(super) fn run_action(runner: &mut ScriptRunner, words: &[&str]) -> Result<()
 /// Changes a machine, a device, the network or the forge. Changes that a schedule can also make are injected as faults.
 fn change_world(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
     match words {
-        ["machine", "of", node, "is", "replaced"] => operator::replace_machine(sim, find_host(sim, node)?)?,
+        ["machine", "of", node, "is", "replaced"] => sim.replace_machine(find_host(sim, node)?)?,
         ["former", "machine", "of", node, "boots"] => {
             let host = find_host(sim, node)?;
             sim.hosts[host].machine_number = 0;

@@ -1,6 +1,7 @@
 //! Why a script fails.
 
 use crate::Violation;
+use crate::world::machines::ReplaceError;
 
 /// A script that did not run to its end.
 #[derive(Debug, thiserror::Error)]
@@ -76,4 +77,13 @@ pub enum ScriptError {
     InvalidFaultNumber,
     #[error("`{0}` is no number of seconds")]
     InvalidSeconds(String),
+}
+
+impl From<ReplaceError> for ScriptError {
+    fn from(error: ReplaceError) -> Self {
+        match error {
+            ReplaceError::NotProvenOff => Self::NotProvenOff,
+            ReplaceError::NoQuorum => Self::NoQuorum,
+        }
+    }
 }

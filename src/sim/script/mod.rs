@@ -161,15 +161,7 @@ impl ScriptRunner {
     /// Switches the machines on.
     fn start_cold(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
-        let schedule = Schedule {
-            seed: 1,
-            cluster_id: 1,
-            has_early_faults: false,
-            spec: self.builder.spec.clone(),
-            feature_levels: BTreeMap::new(),
-            faults: Vec::new(),
-        };
-        let mut sim = Sim::new(&schedule);
+        let mut sim = Sim::new(&Schedule::without_faults(1, self.builder.spec.clone()));
         for name in &self.initially_off {
             let host = find_host(&sim, name)?;
             sim.hosts[host].stays_off = true;

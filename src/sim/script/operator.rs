@@ -2,8 +2,8 @@
 
 use super::{ScriptError, find_host, parse_seconds_as_ms};
 use crate::world::Sim;
-use hafen_model::{Digest, NodeId, Revision};
-use hafen_state::{Command, NodeState, OverrideKind, OverrideScope, State, StoredToken, StoredTokenRole};
+use hafen_model::{NodeId, Revision};
+use hafen_state::{Command, NodeState, OverrideKind, OverrideScope, State};
 
 /// The name of the operator, and the reason that the operator gives for everything.
 const OPERATOR: &str = "ann";
@@ -65,30 +65,6 @@ pub(super) fn submit(sim: &mut Sim, commands: Vec<Command>) -> Result<(), Script
     if !sim.submit_as_operator(commands) {
         return Err(ScriptError::NoQuorum);
     }
-    Ok(())
-}
-
-/// Admits a machine with an empty disk under the name of this host, which must be off.
-pub(super) fn replace_machine(sim: &mut Sim, host: usize) -> Result<(), ScriptError> {
-    let node = sim.hosts[host].name.clone();
-    if sim.hosts[host].is_up || !sim.newest_state().is_vacant(&node) {
-        return Err(ScriptError::NotProvenOff);
-    }
-    let number = sim.newest_state().index.0;
-    let token = StoredToken {
-        secret_hash: Digest::default(),
-        role: StoredTokenRole::Node,
-        expires_ms: u64::MAX,
-        by: OPERATOR.to_owned(),
-        used_by: None,
-    };
-    let commands = vec![
-        Command::Vacate { node: node.clone() },
-        Command::PutToken { id: number, token },
-        Command::Admit { token: number, node, addresses: Vec::new(), port: 7443 },
-    ];
-    submit(sim, commands)?;
-    sim.replace_machine(host, number);
     Ok(())
 }
 

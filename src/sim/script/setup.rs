@@ -9,10 +9,10 @@ use std::time::Duration;
 /// Applies one sentence to the spec.
 pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), ScriptError> {
     match words {
-        ["nodes", names @ ..] => names.iter().for_each(|name| _ = builder.node(name, NodeRole::Voter)),
+        ["nodes", names @ ..] => builder.nodes(names, NodeRole::Voter),
         ["witness", name] => _ = builder.node(name, NodeRole::Witness),
-        ["agents", names @ ..] => names.iter().for_each(|name| _ = builder.node(name, NodeRole::Agent)),
-        ["resources", names @ ..] => names.iter().for_each(|name| _ = builder.resource(name)),
+        ["agents", names @ ..] => builder.nodes(names, NodeRole::Agent),
+        ["resources", names @ ..] => builder.resources(names),
         ["removes", name] => remove_named(builder, name)?,
         ["renames", old, "to", new] => {
             let resource =

@@ -1,12 +1,11 @@
 //! Agents of the simulated world. They start, stop and probe services; sometimes they are slow, fail, hang, or report
 //! something false.
 
-use super::{Sim, SimEvent};
+use super::{Sim, SimEvent, TraceLevel};
 use crate::check::Invariant;
 use hafen_model::*;
 use hafen_reconcile::{Event, OpId};
-use hafen_state::{Claim, ClaimKey, Phase};
-use std::collections::BTreeMap;
+use hafen_state::{Claim, ClaimKey, Phase, State};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,6 +16,13 @@ pub type ServiceId = Arc<str>;
 
 /// The longest duration of a slow action, ms. The timeout is 3 s.
 const MAX_SLOW_ACTION_MS: u64 = 2_900;
+
+// The exit statuses of OCF 1.1 that the simulated agents return.
+const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
+const OCF_ERR_GENERIC: ExecStatus = ExecStatus::Exited(1);
+const OCF_ERR_INSTALLED: ExecStatus = ExecStatus::Exited(5);
+const OCF_NOT_RUNNING: ExecStatus = ExecStatus::Exited(7);
+const OCF_RUNNING_PROMOTED: ExecStatus = ExecStatus::Exited(8);
 
 /// How an agent or a device behaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,6 +96,14 @@ impl RunningService {
     }
 }
 
+/// What an agent can find out about a service.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum ServiceState {
+    Stopped,
+    Running,
+    Promoted,
+}
+
 /// The rest of a start that was interrupted. The service may still come up from it.
 #[derive(Debug, Clone)]
 pub struct OrphanedStart {
@@ -109,7 +123,7 @@ pub struct RunningAction {
     /// The agent could not be executed, so the action has no effect and no result.
     exec_failed: bool,
     /// A probe or monitor may report the state at its beginning. If it does, this is that state.
-    state_at_start: Option<Option<bool>>,
+    state_at_start: Option<ServiceState>,
     /// The service that a start creates exists only when the start ends.
     appears_at_end: bool,
     /// The target of a migration and its boot. If the target reboots, the connection is lost.
@@ -121,20 +135,58 @@ pub fn resource_service_id(name: &ResourceId, resource: &Resource) -> ServiceId 
     resource.params.get("state").map_or_else(|| Arc::from(name.as_str()), |state| Arc::from(state.as_str()))
 }
 
-/// The [`ServiceId`] that an instance runs. Each copy of a globally unique clone has its own, even if several run on one
-/// node.
+/// The [`ServiceId`] that an instance runs. Each copy of a globally unique clone has its own, even if several run on
+/// one node.
 pub fn instance_service_id(instance: &InstanceId, definition: &InstanceDefinition) -> ServiceId {
     let service_id = resource_service_id(&instance.resource, &definition.resource);
     let is_unique = definition.clone.as_ref().is_some_and(|clone| clone.globally_unique);
-    match instance.number.filter(|_| is_unique) {
-        Some(number) => Arc::from(format!("{service_id}#{number}")),
-        None => service_id,
+    match instance.number {
+        Some(number) if is_unique => Arc::from(format!("{service_id}#{number}")),
+        Some(_) | None => service_id,
     }
+}
+
+/// Whether the claim of an instance is for this service.
+pub fn claim_runs_service(state: &State, instance: &InstanceId, claim: &Claim, service_id: &ServiceId) -> bool {
+    let definition = state.definitions.get(&claim.definition);
+    definition.is_some_and(|definition| instance_service_id(instance, definition) == *service_id)
 }
 
 impl RunningAction {
     pub fn service_id(&self) -> ServiceId {
         instance_service_id(&self.request.instance, &self.request.definition)
+    }
+
+    /// Whether the agent reports something false. "Not installed" is false too, if it is about a running service.
+    fn reports_falsely(&self) -> bool {
+        let hides_service = self.mode == Behavior::NotInstalled && is_read_only(self.request.kind);
+        !self.exec_failed && (self.mode == Behavior::ReportsFalsely || hides_service)
+    }
+
+    /// The status with which the action ends if it has found the service in this state.
+    fn exit_status(&self, observed: ServiceState) -> ExecStatus {
+        if self.exec_failed {
+            return ExecStatus::NotRun;
+        }
+        let kind = self.request.kind;
+        match self.mode {
+            Behavior::Hangs | Behavior::TakesEffectLate => ExecStatus::TimedOut,
+            Behavior::Fails => OCF_ERR_GENERIC,
+            Behavior::NotInstalled => OCF_ERR_INSTALLED,
+            Behavior::ReportsFalsely if is_read_only(kind) => OCF_NOT_RUNNING,
+            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks if is_read_only(kind) => match observed {
+                ServiceState::Stopped => OCF_NOT_RUNNING,
+                ServiceState::Running => OCF_SUCCESS,
+                ServiceState::Promoted => OCF_RUNNING_PROMOTED,
+            },
+            Behavior::Works | Behavior::Slow if observed == ServiceState::Stopped => match kind {
+                ActionKind::Promote | ActionKind::Demote => OCF_NOT_RUNNING,
+                // The service has not arrived.
+                ActionKind::MigrateFrom => OCF_ERR_GENERIC,
+                _ => OCF_SUCCESS,
+            },
+            Behavior::Works | Behavior::Slow | Behavior::ReportsFalsely | Behavior::PartlyWorks => OCF_SUCCESS,
+        }
     }
 }
 
@@ -144,14 +196,11 @@ pub fn is_read_only(kind: ActionKind) -> bool {
 }
 
 impl Sim {
+    /// Begins an action of an agent, and schedules its end.
     pub fn run_agent(&mut self, host: usize, daemon_id: u64, op: OpId, request: AgentRequest) {
         let is_quiet = is_read_only(request.kind) || request.kind == ActionKind::Notify;
-        let message = || format!("n{} begins to {} {}", host + 1, request.kind, request.instance);
-        if is_quiet {
-            self.trace_detail(message)
-        } else {
-            self.trace_step(message)
-        }
+        let level = if is_quiet { TraceLevel::Detail } else { TraceLevel::Step };
+        self.trace_at(level, || format!("n{} begins to {} {}", host + 1, request.kind, request.instance));
         self.check_action(host, &request);
         if request.definition.resource.agent.is_guest() {
             return self.run_guest_action(host, op, request);
@@ -171,7 +220,8 @@ impl Sim {
         if self.daemon(host, daemon_id).is_none() {
             return;
         }
-        let (exec_failed, installed_files) = (installed_files.is_err(), installed_files.unwrap_or_default());
+        let exec_failed = installed_files.is_err();
+        let installed_files = installed_files.unwrap_or_default();
         let affects_stop = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
         if (exec_failed || !mode.succeeds()) && affects_stop {
             self.checker.unreliable_stops.insert((host, service_id.clone()));
@@ -195,53 +245,57 @@ impl Sim {
             ActionKind::Start | ActionKind::Promote => self.checker.record_death(host, &service_id),
             _ => {}
         }
-        let promoted_state =
-            |services: &BTreeMap<ServiceId, RunningService>| services.get(&service_id).map(|service| service.promoted);
-        let state_at_start =
-            (is_read_only(request.kind) && self.rng.one_in(2)).then(|| promoted_state(&self.hosts[host].services));
-        let delay = match mode {
-            Behavior::Hangs | Behavior::TakesEffectLate => request.timeout.as_millis() as u64,
-            Behavior::Slow => self.rng.range(500, MAX_SLOW_ACTION_MS),
-            _ if exec_failed => 1,
-            Behavior::Works
-            | Behavior::Fails
-            | Behavior::ReportsFalsely
-            | Behavior::PartlyWorks
-            | Behavior::NotInstalled
-                if is_read_only(request.kind) =>
-            {
-                self.rng.range(2, 20)
-            }
-            Behavior::Works
-            | Behavior::Fails
-            | Behavior::ReportsFalsely
-            | Behavior::PartlyWorks
-            | Behavior::NotInstalled => self.rng.range(10, 250),
+        let reads_at_start = is_read_only(request.kind) && self.rng.one_in(2);
+        let action = RunningAction {
+            daemon_id,
+            op,
+            mode,
+            installed_files,
+            exec_failed,
+            state_at_start: if reads_at_start { Some(self.service_state(host, &service_id)) } else { None },
+            appears_at_end,
+            migration_target: self.migration_target(host, &request),
+            request,
         };
-        let boot = self.hosts[host].boot_count;
-        let daemon_state = self.hosts[host].daemon.as_ref().map(|daemon| &self.states[daemon.state_index]);
-        let peer = request.peer.as_ref().filter(|_| request.kind == ActionKind::MigrateTo);
-        let peer = peer
-            .and_then(|peer| Some((self.host_index(peer), daemon_state?.nodes.get(peer)?.incarnation.boot.clone())));
-        self.hosts[host].running_actions.insert(
-            serial,
-            RunningAction {
-                daemon_id,
-                op,
-                request,
-                mode,
-                installed_files,
-                exec_failed,
-                state_at_start,
-                appears_at_end,
-                migration_target: peer,
-            },
-        );
-        self.enqueue(delay, SimEvent::AgentDone { host, boot, serial });
+        let delay = self.action_duration_ms(&action);
+        self.hosts[host].running_actions.insert(serial, action);
+        self.enqueue(delay, SimEvent::AgentDone { host, boot: self.hosts[host].boot_count, serial });
     }
 
-    /// Applies the effect of an action that has ended. `half`: whether a failed or interrupted action took effect
-    /// anyway.
+    fn service_state(&self, host: usize, service_id: &ServiceId) -> ServiceState {
+        match self.hosts[host].services.get(service_id) {
+            None => ServiceState::Stopped,
+            Some(service) if service.promoted => ServiceState::Promoted,
+            Some(_) => ServiceState::Running,
+        }
+    }
+
+    /// The host to which a `migrate_to` sends its service, and the boot that the sender believes it has.
+    fn migration_target(&self, host: usize, request: &AgentRequest) -> Option<(usize, BootId)> {
+        if request.kind != ActionKind::MigrateTo {
+            return None;
+        }
+        let peer = request.peer.as_ref()?;
+        let local_state = &self.states[self.hosts[host].daemon.as_ref()?.state_index];
+        Some((self.host_index(peer), local_state.nodes.get(peer)?.incarnation.boot.clone()))
+    }
+
+    fn action_duration_ms(&mut self, action: &RunningAction) -> u64 {
+        if matches!(action.mode, Behavior::Hangs | Behavior::TakesEffectLate) {
+            action.request.timeout.as_millis() as u64
+        } else if action.mode == Behavior::Slow {
+            self.rng.range(500, MAX_SLOW_ACTION_MS)
+        } else if action.exec_failed {
+            1
+        } else if is_read_only(action.request.kind) {
+            self.rng.range(2, 20)
+        } else {
+            self.rng.range(10, 250)
+        }
+    }
+
+    /// Applies the effect of an action that has ended. `failure_took_effect` says whether a failed or interrupted
+    /// action took effect anyway.
     pub fn apply_action_effect(
         &mut self,
         host: usize,
@@ -306,13 +360,15 @@ impl Sim {
 
     /// The agent of a start timed out, but the processes that it began continue.
     fn orphan_start(&mut self, host: usize, action: &RunningAction) {
-        let (service_id, is_unkillable) = (action.service_id(), self.rng.one_in(2));
+        let service_id = action.service_id();
+        let is_unkillable = self.rng.one_in(2);
         self.trace_step(|| format!("what should start {service_id} on n{} goes on without its agent", host + 1));
         self.hosts[host].orphaned_starts.insert(
             service_id.clone(),
             OrphanedStart { service: RunningService::started_by(&action.request), is_unkillable },
         );
-        let (delay, boot) = (self.rng.range(500, 6_000), self.hosts[host].boot_count);
+        let delay = self.rng.range(500, 6_000);
+        let boot = self.hosts[host].boot_count;
         self.enqueue(delay, SimEvent::OrphanedStartCompletes { host, boot, service_id });
     }
 
@@ -324,11 +380,9 @@ impl Sim {
         let Some(orphan) = self.hosts[host].orphaned_starts.remove(service_id) else { return };
         self.trace_step(|| format!("{service_id} is up on n{} after all", host + 1));
         let state = self.newest_state();
-        let is_same_service = |(key, claim): (&ClaimKey, &Claim)| {
-            let definition = state.definitions.get(&claim.definition);
-            definition.is_some_and(|definition| instance_service_id(&key.instance, definition) == *service_id)
-        };
-        let is_claimed = state.claims_on(&self.hosts[host].name).any(is_same_service);
+        let is_claimed = state
+            .claims_on(&self.hosts[host].name)
+            .any(|(key, claim)| claim_runs_service(state, &key.instance, claim, service_id));
         if !is_claimed && !self.hosts[host].is_exempt() {
             self.report_violation(
                 Invariant::Evidence,
@@ -341,27 +395,25 @@ impl Sim {
     /// Kills the remaining processes of an interrupted start, before the service counts as stopped. False: they cannot
     /// be killed.
     fn kill_orphaned_start(&mut self, host: usize, service_id: &ServiceId) -> bool {
-        match self.hosts[host].orphaned_starts.get(service_id).map(|orphan| orphan.is_unkillable) {
-            Some(true) => false,
-            Some(false) => {
-                self.hosts[host].orphaned_starts.remove(service_id);
-                true
-            }
-            None => true,
+        let orphans = &mut self.hosts[host].orphaned_starts;
+        if orphans.get(service_id).is_some_and(|orphan| orphan.is_unkillable) {
+            return false;
         }
+        orphans.remove(service_id);
+        true
     }
 
     /// The target of a migration, if the host can reach it.
     fn reachable_migration_target(&self, host: usize, action: &RunningAction) -> Option<usize> {
         let (peer, boot) = action.migration_target.clone()?;
         let is_linked = self.can_reach(host, peer) && self.can_reach(peer, host);
-        (self.hosts[peer].is_up && self.boot_id(peer) == boot && is_linked).then_some(peer)
+        if self.hosts[peer].is_up && self.boot_id(peer) == boot && is_linked { Some(peer) } else { None }
     }
 
     /// Moves the running service to the target host, with its state.
     fn migrate_service(&mut self, host: usize, action: &RunningAction) {
-        let (service_id, peer) = (action.service_id(), self.reachable_migration_target(host, action));
-        let Some(peer) = peer else { return };
+        let service_id = action.service_id();
+        let Some(peer) = self.reachable_migration_target(host, action) else { return };
         let Some(service) = self.hosts[host].services.remove(&service_id) else { return };
         let existing = self.hosts[peer].services.get(&service_id);
         // If a device reported this host as off although it runs, the host still completes its actions. That is the
@@ -382,91 +434,54 @@ impl Sim {
         self.hosts[peer].services.insert(service_id, service);
     }
 
+    /// Ends an action, and passes its result to the daemon that began it.
     pub fn finish_action(&mut self, host: usize, boot: u64, serial: u64) {
         if self.hosts[host].boot_count != boot || !self.hosts[host].is_up {
             return;
         }
         let Some(mut action) = self.hosts[host].running_actions.remove(&serial) else { return };
         let failure_took_effect = self.rng.one_in(2);
-        let (kind, service_id) = (action.request.kind, action.service_id());
+        let kind = action.request.kind;
+        let service_id = action.service_id();
         if kind == ActionKind::MigrateTo && action.mode.succeeds() {
             let can_migrate = self.hosts[host].services.contains_key(&service_id)
                 && self.reachable_migration_target(host, &action).is_some();
-            action.mode = if can_migrate { action.mode } else { Behavior::Fails };
+            if !can_migrate {
+                action.mode = Behavior::Fails;
+            }
         }
         self.apply_action_effect(host, &action, failure_took_effect, false);
-        let state_at_end = self.hosts[host].services.get(&service_id).map(|service| service.promoted);
-        let observed_state = action.state_at_start.unwrap_or(state_at_end);
-        // An agent that reports "not installed" about a running service is wrong too.
-        let reports_falsely = !action.exec_failed
-            && (action.mode == Behavior::ReportsFalsely
-                || (action.mode == Behavior::NotInstalled && is_read_only(kind)));
-        if reports_falsely && (is_read_only(kind) || kind == ActionKind::Demote) {
-            // The agent reports "demoted" for a promoted service, or "not running" for a running one. From here on, the
-            // cluster is not responsible for this service.
-            self.hosts[host].services.entry(service_id).and_modify(|service| service.is_exempt = true);
+        let observed = action.state_at_start.unwrap_or(self.service_state(host, &service_id));
+        // The agent reports "demoted" for a promoted service, or "not running" for a running one. From here on, the
+        // cluster is not responsible for this service.
+        if action.reports_falsely()
+            && (is_read_only(kind) || kind == ActionKind::Demote)
+            && let Some(service) = self.hosts[host].services.get_mut(&service_id)
+        {
+            service.is_exempt = true;
         }
-        let status = match action.mode {
-            _ if action.exec_failed => ExecStatus::NotRun,
-            Behavior::Hangs | Behavior::TakesEffectLate => ExecStatus::TimedOut,
-            Behavior::Fails => ExecStatus::Exited(1),
-            Behavior::NotInstalled => ExecStatus::Exited(5),
-            Behavior::Works | Behavior::Slow | Behavior::ReportsFalsely | Behavior::PartlyWorks
-                if is_read_only(kind) =>
-            {
-                ExecStatus::Exited(match observed_state {
-                    _ if reports_falsely => 7,
-                    None => 7,
-                    Some(false) => 0,
-                    Some(true) => 8,
-                })
-            }
-            // Promoting or demoting a service that does not run fails.
-            Behavior::Works | Behavior::Slow
-                if matches!(kind, ActionKind::Promote | ActionKind::Demote) && observed_state.is_none() =>
-            {
-                ExecStatus::Exited(7)
-            }
-            // The service has not arrived, so `migrate_from` fails.
-            Behavior::Works | Behavior::Slow if kind == ActionKind::MigrateFrom && observed_state.is_none() => {
-                ExecStatus::Exited(1)
-            }
-            Behavior::Works | Behavior::Slow | Behavior::ReportsFalsely | Behavior::PartlyWorks => {
-                ExecStatus::Exited(0)
-            }
-        };
-        let proves_stopped = action.request.epoch.is_some()
-            && (kind == ActionKind::Stop && status == ExecStatus::Exited(0)
-                || kind == ActionKind::Probe && status == ExecStatus::Exited(7));
-        let status = if proves_stopped && !self.kill_orphaned_start(host, &action.service_id()) {
-            ExecStatus::Lingering
-        } else {
-            status
-        };
-        if status == ExecStatus::Lingering {
-            self.checker.unreliable_stops.insert((host, action.service_id()));
+        let mut status = action.exit_status(observed);
+        let reports_stopped = (kind == ActionKind::Stop && status == OCF_SUCCESS)
+            || (kind == ActionKind::Probe && status == OCF_NOT_RUNNING);
+        if reports_stopped && action.request.epoch.is_some() && !self.kill_orphaned_start(host, &service_id) {
+            status = ExecStatus::Lingering;
+            self.checker.unreliable_stops.insert((host, service_id.clone()));
         }
-        // The agent reports success although nothing runs, so services that depend on it cannot know better.
         if kind == ActionKind::MigrateFrom {
             // An instance that arrives has read its files on another host.
             self.hosts[host].disk.last_read.remove(&action.request.instance.resource);
+            // The agent reports success although nothing runs, so services that depend on it cannot know better.
+            if observed == ServiceState::Stopped && status == OCF_SUCCESS {
+                self.checker.record_death(host, &service_id);
+            }
         }
-        if kind == ActionKind::MigrateFrom && observed_state.is_none() && status == ExecStatus::Exited(0) {
-            self.checker.record_death(host, &action.service_id());
-        }
-        let message = || format!("n{} ended {kind} {}: {status:?}", host + 1, action.request.instance);
-        if status == ExecStatus::Exited(0) || is_read_only(kind) {
-            self.trace_detail(message)
-        } else {
-            self.trace_step(message)
-        }
-        if status == ExecStatus::Exited(0) && self.daemon(host, action.daemon_id).is_some() {
+        let level = if status == OCF_SUCCESS || is_read_only(kind) { TraceLevel::Detail } else { TraceLevel::Step };
+        self.trace_at(level, || format!("n{} ended {kind} {}: {status:?}", host + 1, action.request.instance));
+        if status == OCF_SUCCESS && self.daemon(host, action.daemon_id).is_some() {
             self.confirm_files_loaded(host, &action);
         }
         let outcome = AgentOutcome { status, output: String::new(), duration: Duration::from_millis(10) };
-        if self.daemon(host, action.daemon_id).is_some() {
-            self.step_daemon(host, [Event::OpFinished { op: action.op, outcome }]);
-        }
+        self.deliver_event(host, action.daemon_id, Event::OpFinished { op: action.op, outcome });
     }
 
     /// A service ends by itself.
@@ -477,13 +492,14 @@ impl Sim {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let daemon_id = daemon.id;
         let state = &self.states[daemon.state_index];
-        let is_same_service = |instance: &InstanceId| {
-            let claim = state.claims_of(&instance.resource).find(|(key, _)| key.node == self.hosts[host].name);
-            let definition = claim.and_then(|(_, claim)| state.definitions.get(&claim.definition));
-            definition.is_some_and(|definition| &instance_service_id(instance, definition) == service_id)
-        };
-        let watched: Vec<_> =
-            daemon.watched_instances.iter().filter(|instance| is_same_service(instance)).cloned().collect();
+        let mut watched = Vec::new();
+        for instance in &daemon.watched_instances {
+            if let Some(claim) = state.claim_on(&instance.resource, &self.hosts[host].name)
+                && claim_runs_service(state, instance, claim, service_id)
+            {
+                watched.push(instance.clone());
+            }
+        }
         for instance in watched {
             let delay = self.rng.range(1, 50);
             self.enqueue(delay, SimEvent::ProcessDied { host, daemon_id, instance });

@@ -42,23 +42,25 @@ impl Sim {
         let timeout = (timeout.as_millis() as u64).min(MAX_ATTEMPT_MS);
         let off_delay = self.rng.range(50, 500);
         let read_delay = off_delay + self.rng.range(0, 200);
-        let (power_off_delay, done_delay, reports_off) = match mode {
+        let (done_delay, report) = match mode {
             // The second of several devices fails, so a host with two power supplies keeps running.
-            Behavior::PartlyWorks if devices.len() > 1 => (None, read_delay, planted(Planted::OneDeviceOfLevel)),
-            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks => (Some(off_delay), read_delay, true),
-            Behavior::Fails | Behavior::NotInstalled => (None, off_delay, false),
-            Behavior::Hangs => (None, timeout, false),
+            Behavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
+                (read_delay, DeviceReport::Off)
+            }
+            Behavior::PartlyWorks if devices.len() > 1 => (read_delay, DeviceReport::NotOff),
+            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks => {
+                self.enqueue(off_delay, SimEvent::PowerOff { target });
+                (read_delay, DeviceReport::Off)
+            }
+            Behavior::Fails | Behavior::NotInstalled => (off_delay, DeviceReport::NotOff),
+            Behavior::Hangs => (timeout, DeviceReport::NotOff),
             // The attempt is reported as failed, and the host is switched off after that.
-            Behavior::TakesEffectLate => (Some(timeout + self.rng.range(0, 4_000)), timeout, false),
-            Behavior::ReportsFalsely => (None, read_delay, true),
-        };
-        if let Some(delay) = power_off_delay {
-            self.enqueue(delay, SimEvent::PowerOff { target });
-        }
-        let report = match (reports_off, mode) {
-            (true, Behavior::ReportsFalsely) => DeviceReport::FalseOff,
-            (true, _) => DeviceReport::Off,
-            (false, _) => DeviceReport::NotOff,
+            Behavior::TakesEffectLate => {
+                let late_delay = timeout + self.rng.range(0, 4_000);
+                self.enqueue(late_delay, SimEvent::PowerOff { target });
+                (timeout, DeviceReport::NotOff)
+            }
+            Behavior::ReportsFalsely => (read_delay, DeviceReport::FalseOff),
         };
         self.enqueue(done_delay, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
     }
@@ -82,22 +84,16 @@ impl Sim {
         if report == DeviceReport::FalseOff && self.are_devices_trusted(attempt) {
             self.hosts[target].falsely_fenced_boot = Some(self.hosts[target].boot_count);
         }
-        let reports_off = report != DeviceReport::NotOff;
-        let outcome = match reports_off {
-            true => FenceOutcome::Off,
-            false => FenceOutcome::Failed("it does not read off".into()),
-        };
-        // Another node has switched the host on again before the device was read.
-        let is_false_report = report == DeviceReport::FalseOff;
-        let one_device_suffices = planted(Planted::OneDeviceOfLevel);
-        let outcome = match self.hosts[target].is_powered && !is_false_report && !one_device_suffices && reports_off {
-            true => FenceOutcome::Failed("it reads on".into()),
-            false => outcome,
+        let outcome = match report {
+            DeviceReport::NotOff => FenceOutcome::Failed("it does not read off".into()),
+            // Another node has switched the host on again before the device was read.
+            DeviceReport::Off if self.hosts[target].is_powered && !planted(Planted::OneDeviceOfLevel) => {
+                FenceOutcome::Failed("it reads on".into())
+            }
+            DeviceReport::Off | DeviceReport::FalseOff => FenceOutcome::Off,
         };
         self.trace_step(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
-        if self.daemon(host, daemon_id).is_some() {
-            self.step_daemon(host, [Event::FenceFinished { attempt, outcome }]);
-        }
+        self.deliver_event(host, daemon_id, Event::FenceFinished { attempt, outcome });
     }
 
     pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {
@@ -149,15 +145,7 @@ mod tests {
         let mut spec = SimSpecBuilder::new(&["n1", "n2", "n3"]).spec;
         spec.cluster.detection.suspect_after = Duration::from_secs(5);
         spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(20));
-        let (levels, faults) = Default::default();
-        let mut sim = Sim::new(&Schedule {
-            seed: 1,
-            cluster_id: cluster,
-            has_early_faults: false,
-            spec,
-            feature_levels: levels,
-            faults,
-        });
+        let mut sim = Sim::new(&Schedule::without_faults(cluster, spec));
         sim.run_until(15_000).unwrap();
         let host = (sim.log.leader.unwrap() + 1) % 3;
         (sim, host)

@@ -1,9 +1,9 @@
 //! Hosts that are excluded from the cluster. There are two kinds: a machine that was restored together with its memory,
-//! and the hosts that an operator left behind when he continued the cluster on one node.
+//! and the hosts that an operator left behind by continuing the cluster on one node.
 //!
 //! The log sends nothing to such a host and asks it nothing. Once the host reaches a member, its daemon gets
-//! `Event::Retired`. For a machine that went back in time, the leader gets `Event::DiskReverted`. Until then, the checkers
-//! ignore what the host runs.
+//! `Event::Retired`. For a machine that went back in time, the leader gets `Event::DiskReverted`. Until then, the
+//! checkers ignore what the host runs.
 
 use super::machines::SimHost;
 use super::{Sim, SimEvent};
@@ -37,9 +37,9 @@ impl Sim {
         self.is_awake(host) && self.hosts[host].exclusion.is_none()
     }
 
-    /// Takes a snapshot of a machine, and restores it after `ms`.
+    /// Takes a snapshot of a machine, and restores it after `delay_ms`.
     pub(crate) fn snapshot_machine(&mut self, host: usize, delay_ms: u64) {
-        // Watchdogs of restored machines are not simulated, and older programs do not fence such machines.
+        // Watchdogs of restored machines are not simulated, and older versions do not fence such machines.
         let can_snapshot =
             self.hosts[host].is_up && !self.has_watchdogs && self.newest_state().feature_level >= SECTIONS_LEVEL;
         if can_snapshot && self.hosts[host].exclusion.is_none() {
@@ -61,10 +61,12 @@ impl Sim {
         self.hosts[host] = *snapshot.host;
         let machine = &mut self.hosts[host];
         machine.is_voter = votes;
-        (machine.exclusion, machine.stays_off) = (Some(RetirementReason::OldDisk), true);
+        machine.exclusion = Some(RetirementReason::OldDisk);
+        machine.stays_off = true;
         machine.inbox.clear();
         machine.heard_peers.clear();
-        let (boot, ops) = (machine.boot_count, machine.running_actions.keys().copied().collect::<Vec<_>>());
+        let boot = machine.boot_count;
+        let ops: Vec<u64> = machine.running_actions.keys().copied().collect();
         let daemon_id = machine.daemon.as_mut().map(|daemon| {
             daemon.reset_wake_time();
             daemon.id
@@ -75,8 +77,9 @@ impl Sim {
         if let Some(daemon_id) = daemon_id {
             self.enqueue(1, SimEvent::WakeDaemon { host, daemon_id });
         }
-        (self.log.synced_len[host], self.log.acked_len[host], self.log.has_old_disk[host]) =
-            (snapshot.stored_entries, snapshot.stored_entries, true);
+        self.log.synced_len[host] = snapshot.stored_entries;
+        self.log.acked_len[host] = snapshot.stored_entries;
+        self.log.has_old_disk[host] = true;
         self.log.leader_views[host] = None;
         if self.log.leader == Some(host) {
             self.drop_leader();
@@ -86,11 +89,11 @@ impl Sim {
     }
 
     /// An operator continues the cluster on one node alone. The other hosts are off or suspended, and come back after
-    /// `back`.
+    /// `downtime_ms`.
     pub(crate) fn recover_on_one_node(&mut self, host: usize, downtime_ms: u64) {
         let state = self.newest_state();
         let runs_resources = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role.runs_resources());
-        let has_all_entries = self.log.synced_len[host] >= self.log.committed_len && !self.log.has_old_disk[host];
+        let has_all_entries = self.log.has_all_committed_entries(host);
         let can_recover =
             self.is_log_participant(host) && self.hosts[host].is_voter && runs_resources && has_all_entries;
         // Skip this for a cluster that is still starting, because it does not know yet what must run.
@@ -124,7 +127,9 @@ impl Sim {
         }
         let names = self.hosts.iter().map(|other| other.name.clone());
         let off_nodes: Vec<NodeId> = names.filter(|name| *name != self.hosts[host].name).collect();
-        let (node, by, reason) = (self.hosts[host].name.clone(), "ann".into(), "the others are gone".into());
+        let node = self.hosts[host].name.clone();
+        let by = "ann".into();
+        let reason = "the others are gone".into();
         _ = self.submit_as_operator(vec![Command::Recover { node, generation, nodes_off: off_nodes, by, reason }]);
         self.enqueue(1_000, SimEvent::ApplyRecovery(RecoveryStep::ConfirmOthersOff(host, generation)));
     }
@@ -137,32 +142,36 @@ impl Sim {
             return;
         }
         self.enqueue(REPORT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot });
-        let reaches = |other: &usize| {
-            self.is_log_participant(*other) && self.can_reach(host, *other) && self.can_reach(*other, host)
-        };
-        let reached: Vec<usize> = (0..self.hosts.len()).filter(reaches).collect();
+        let reached: Vec<usize> =
+            (0..self.hosts.len()).filter(|other| self.is_connected_to_log_of(host, *other)).collect();
         if !self.is_awake(host) || reached.is_empty() {
             return;
         }
         self.step_daemon(host, [Event::Retired(reason)]);
-        let leader = self.log.leader.filter(|leader| reason == RetirementReason::OldDisk && reached.contains(leader));
-        if let Some(leader) = leader {
-            let (node, boot, reason) =
-                (self.hosts[host].name.clone(), self.boot_id(host), "it was restored".to_owned());
+        if reason == RetirementReason::OldDisk
+            && let Some(leader) = self.log.leader
+            && reached.contains(&leader)
+        {
+            let node = self.hosts[host].name.clone();
+            let boot = self.boot_id(host);
+            let reason = "it was restored".to_owned();
             self.step_daemon(leader, [Event::DiskReverted { node, boot, reason }]);
         }
     }
 
     /// An excluded host that still runs, as a text; None if there is none.
     pub(crate) fn excluded_host_problem(&self) -> Option<String> {
-        let is_still_active = |host: &&SimHost| match host.exclusion {
-            Some(RetirementReason::OldDisk) => host.is_up,
-            Some(RetirementReason::LeftBehind) => {
-                host.daemon.is_some() || host.services.values().any(|service| !service.is_outside_control())
-            }
-            None => false,
-        };
-        let active_host = self.hosts.iter().find(is_still_active)?;
-        Some(format!("{} is no longer a member of the cluster, and goes on", active_host.name))
+        let host = self.hosts.iter().find(|host| is_active_although_excluded(host))?;
+        Some(format!("{} is no longer a member of the cluster, and goes on", host.name))
+    }
+}
+
+fn is_active_although_excluded(host: &SimHost) -> bool {
+    match host.exclusion {
+        Some(RetirementReason::OldDisk) => host.is_up,
+        Some(RetirementReason::LeftBehind) => {
+            host.daemon.is_some() || host.services.values().any(|service| !service.is_outside_control())
+        }
+        None => false,
     }
 }

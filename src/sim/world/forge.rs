@@ -33,27 +33,26 @@ impl Sim {
     /// lost.
     pub(crate) fn receive_commit_status(&mut self, host: usize, daemon_id: u64, number: u64, status: CommitStatus) {
         self.forge.request_count += 1;
-        let forge = &self.forge;
-        let delivery = match (forge.is_down, forge.rejects_commits) {
-            (true, _) => StatusDelivery::Failing("it cannot be reached".into()),
-            (false, true) => StatusDelivery::GivenUp("the commit is not known there".into()),
-            (false, false) => {
-                let (previous, current) = (forge.statuses.get(&status.revision).copied(), status.state);
-                self.forge.statuses.insert(status.revision.clone(), current);
-                if previous != Some(current) {
-                    let text = format!(
-                        "the forge shows commit {} as {current} ({})",
-                        status.revision.short(),
-                        status.description
-                    );
-                    self.trace_notable(|| text);
-                }
-                match self.forge.drops_responses {
-                    true => StatusDelivery::Failing("it did not answer in time".into()),
-                    false => StatusDelivery::Acknowledged,
-                }
-            }
-        };
+        let delivery = self.store_commit_status(&status);
         self.enqueue(0, SimEvent::ForgeAnswered { host, daemon_id, index: number, status, delivery });
+    }
+
+    /// Stores a status if the forge accepts it. Returns what the sender learns.
+    fn store_commit_status(&mut self, status: &CommitStatus) -> StatusDelivery {
+        if self.forge.is_down {
+            return StatusDelivery::Failing("it cannot be reached".into());
+        }
+        if self.forge.rejects_commits {
+            return StatusDelivery::GivenUp("the commit is not known there".into());
+        }
+        let CommitStatus { revision, state, description } = status;
+        let previous = self.forge.statuses.insert(revision.clone(), *state);
+        if previous != Some(*state) {
+            self.trace_notable(|| format!("the forge shows commit {} as {state} ({description})", revision.short()));
+        }
+        if self.forge.drops_responses {
+            return StatusDelivery::Failing("it did not answer in time".into());
+        }
+        StatusDelivery::Acknowledged
     }
 }

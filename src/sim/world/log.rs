@@ -7,7 +7,7 @@
 //!
 //! Invariant, checked by `check::acknowledged`: committed entries are never lost, whoever leads next.
 
-use super::{Sim, SimEvent};
+use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;
 use hafen_model::compat;
 use hafen_model::planted::{Planted, planted};
@@ -49,11 +49,18 @@ pub struct SimLog {
     pub leader: Option<usize>,
     pub term: u64,
     pub next_election_at: u64,
-    /// The leader that each host believes in, its term, and when the host last heard from it.
-    pub leader_views: Vec<Option<(usize, u64, u64)>>,
+    pub leader_views: Vec<Option<LeaderView>>,
 }
 
-/// Whether an event is important enough for the operator's story.
+/// The leader that a host believes in.
+#[derive(Debug, Clone, Copy)]
+pub struct LeaderView {
+    leader: usize,
+    term: u64,
+    last_contact_at: u64,
+}
+
+/// Whether an event is important enough for the trace of a script.
 fn is_notable(event: &Event) -> bool {
     match event.kind {
         EventKind::Started
@@ -73,7 +80,7 @@ fn is_notable(event: &Event) -> bool {
         | EventKind::Alarm
         | EventKind::Reloaded
         | EventKind::Override => true,
-        // Leave this out, because the story already shows the push.
+        // Leave this out, because the trace already shows the push.
         EventKind::Target => compat::revision_of_new_target_event(&event.text).is_none(),
         EventKind::Assigned
         | EventKind::Claimed
@@ -106,29 +113,32 @@ impl SimLog {
             ..Self::default()
         }
     }
+
+    pub fn has_all_committed_entries(&self, host: usize) -> bool {
+        self.synced_len[host] >= self.committed_len && !self.has_old_disk[host]
+    }
 }
 
 impl Sim {
-    /// The hosts that vote.
-    fn voters(&self) -> impl Iterator<Item = usize> + '_ {
-        (0..self.hosts.len()).filter(|host| self.hosts[*host].is_voter)
-    }
-
     /// Whether a host can exchange messages with a majority of the voters.
     pub fn has_majority(&self, host: usize) -> bool {
-        let (mut voter_count, mut reachable_count) = (0, 0);
-        for other in self.voters() {
-            voter_count += 1;
-            reachable_count += usize::from(
-                self.is_log_participant(other) && self.can_reach(host, other) && self.can_reach(other, host),
-            );
-        }
-        self.is_log_participant(host) && reachable_count > voter_count / 2
+        let connected_voters = self.voters().filter(|voter| self.is_connected_to_log_of(host, *voter));
+        self.is_log_participant(host) && self.is_majority(connected_voters.count())
+    }
+
+    /// Whether `other` takes part in the log, and requests pass between it and `host` in both directions.
+    pub(super) fn is_connected_to_log_of(&self, host: usize, other: usize) -> bool {
+        self.is_log_participant(other) && self.can_reach(host, other) && self.can_reach(other, host)
+    }
+
+    /// Whether there is a leader whose requests reach this host.
+    pub(super) fn is_reached_by_leader(&self, host: usize) -> bool {
+        self.log.leader.is_some_and(|leader| self.can_reach(leader, host))
     }
 
     /// Sends a daemon's proposal to the leader. The proposal and its answer may be delayed or get lost.
     pub fn propose(&mut self, host: usize, daemon_id: u64, id: ProposalId, commands: Vec<Command>, term: Option<u64>) {
-        let to = self.log.leader_views[host].map(|(leader, ..)| leader);
+        let to = self.log.leader_views[host].map(|view| view.leader);
         let reachable_leader = to.filter(|to| self.can_reach(host, *to) && self.is_log_participant(*to));
         let delay = self.message_delay_ms(host, to.unwrap_or(host));
         let Some(to) = reachable_leader else {
@@ -145,7 +155,8 @@ impl Sim {
         self.answers_to_lose = self.answers_to_lose.saturating_sub(1);
         self.enqueue(1_000, SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_answer_error()) });
         for _ in 0..self.rng.range(0, if term.is_none() { 3 } else { 2 }) {
-            let (delay, commands) = (self.rng.range(1, 3_000), commands.clone());
+            let delay = self.rng.range(1, 3_000);
+            let commands = commands.clone();
             self.enqueue(delay, SimEvent::ProposalArrives { to, commands, term, proposer: None });
         }
     }
@@ -200,7 +211,7 @@ impl Sim {
         }
     }
 
-    /// A host acknowledges entries. `synced`: they are on its disk.
+    /// A host acknowledges entries. `is_synced`: they are on its disk.
     pub fn acknowledge_entries(&mut self, host: usize, entry_count: usize, term: u64, is_synced: bool) {
         if !self.hosts[host].is_up || term != self.log.term || entry_count > self.log.slots.len() {
             return;
@@ -210,7 +221,7 @@ impl Sim {
         if is_synced {
             log.synced_len[host] = log.synced_len[host].max(entry_count);
         }
-        // An acknowledgement may be older than the return of its machine to a snapshot.
+        // The machine may have been restored from a snapshot after it sent this acknowledgement.
         if log.has_old_disk[host] && log.acked_len[host] >= log.committed_len && self.hosts[host].exclusion.is_none() {
             log.has_old_disk[host] = false;
         }
@@ -249,25 +260,23 @@ impl Sim {
         let index = LogIndex(state.index.0 + 1);
         let (answers, events) = state.apply(index, entry);
         for event in events {
-            match is_notable(&event) {
-                true => self.trace_notable(|| event.text),
-                false => self.trace_step(|| event.text),
-            }
+            let level = if is_notable(&event) { TraceLevel::Notable } else { TraceLevel::Step };
+            self.trace_at(level, || event.text);
         }
-        for (command, refusal) in
-            entry.commands.iter().zip(&answers).filter_map(|(c, answer)| Some((c, answer.as_ref().err()?)))
-        {
-            self.trace_detail(|| format!("  [{index}] refused: {refusal} {command:?}"));
+        for (command, answer) in entry.commands.iter().zip(&answers) {
+            if let Err(refusal) = answer {
+                self.trace_detail(|| format!("  [{index}] refused: {refusal} {command:?}"));
+            }
         }
         self.check_applied_entry(&state, entry, &answers);
         self.states.push(Arc::new(state));
         self.graphs.push(None);
         for host in 0..self.hosts.len() {
-            let is_reached = self.log.leader.is_some_and(|leader| self.can_reach(leader, host));
-            let Some(daemon_id) = self.hosts[host].daemon.as_ref().map(|daemon| daemon.id).filter(|_| is_reached)
-            else {
+            let Some(daemon) = &self.hosts[host].daemon else { continue };
+            let daemon_id = daemon.id;
+            if !self.is_reached_by_leader(host) {
                 continue;
-            };
+            }
             let delivery_ms = if self.rng.one_in(20) { self.rng.range(1, 400) } else { self.rng.range(1, 20) };
             let delay = delivery_ms + self.hosts[host].extra_delay_ms;
             self.enqueue(delay, SimEvent::DeliverState { host, daemon_id });
@@ -290,16 +299,14 @@ impl Sim {
         }
         let now = self.now;
         for host in 0..self.hosts.len() {
-            let is_excluded = self.hosts[host].exclusion.is_some();
-            let leader = self.log.leader.filter(|_| !is_excluded);
-            let reachable_leader =
-                leader.filter(|leader| self.can_reach(*leader, host) && self.is_log_participant(*leader));
-            match (reachable_leader, self.log.leader_views[host]) {
-                (Some(leader), _) => self.log.leader_views[host] = Some((leader, self.log.term, now)),
-                (None, Some((_, _, last_contact_at))) if now > last_contact_at + LEADER_TIMEOUT_MS => {
-                    self.log.leader_views[host] = None
-                }
-                (None, _) => {}
+            if let Some(leader) = self.log.leader
+                && self.hosts[host].exclusion.is_none()
+                && self.can_reach(leader, host)
+                && self.is_log_participant(leader)
+            {
+                self.log.leader_views[host] = Some(LeaderView { leader, term: self.log.term, last_contact_at: now });
+            } else {
+                self.log.leader_views[host].take_if(|view| now > view.last_contact_at + LEADER_TIMEOUT_MS);
             }
         }
         if let Some(leader) = self.log.leader {
@@ -312,22 +319,21 @@ impl Sim {
         if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_old_disk[host] {
             return false;
         }
-        let (mut voter_count, mut votes) = (0, 0);
-        for other in self.voters() {
-            voter_count += 1;
-            let is_reached =
-                self.is_log_participant(other) && self.can_reach(host, other) && self.can_reach(other, host);
-            votes += usize::from(
-                is_reached && !self.log.has_old_disk[other] && self.log.synced_len[other] <= self.log.synced_len[host],
-            );
+        let mut votes = 0;
+        for voter in self.voters() {
+            let is_up_to_date = self.log.synced_len[voter] <= self.log.synced_len[host];
+            if is_up_to_date && !self.log.has_old_disk[voter] && self.is_connected_to_log_of(host, voter) {
+                votes += 1;
+            }
         }
-        votes > voter_count / 2
+        self.is_majority(votes)
     }
 
     fn become_leader(&mut self, leader: usize) {
         self.log.term += 1;
         self.log.leader = Some(leader);
-        let (term, entry_count) = (self.log.term, self.log.synced_len[leader]);
+        let term = self.log.term;
+        let entry_count = self.log.synced_len[leader];
         self.trace_step(|| format!("n{} is elected (term {term})", leader + 1));
         self.check_new_leader_log(entry_count);
         // Entries that the new leader does not have are overwritten.
@@ -360,7 +366,7 @@ impl Sim {
         // If a majority lost its entries, the cluster could not know what was committed, and an operator would have to
         // decide.
         let others = self.voters().filter(|other| *other != host && !self.log.has_old_disk[*other]).count();
-        if others <= self.voters().count() / 2 {
+        if !self.is_majority(others) {
             return;
         }
         let remaining_len = self.log.synced_len[host].saturating_sub(older_by);
@@ -377,9 +383,9 @@ impl Sim {
     pub fn leadership(&self, host: usize) -> Leadership {
         let view = self.log.leader_views[host];
         Leadership {
-            leader: view.map(|(leader, ..)| self.hosts[leader].name.clone()),
-            term: view.map_or(0, |(_, term, _)| term),
-            is_self: view.is_some_and(|(leader, ..)| leader == host),
+            leader: view.map(|view| self.hosts[view.leader].name.clone()),
+            term: view.map_or(0, |view| view.term),
+            is_self: view.is_some_and(|view| view.leader == host),
             voters: self.voter_names.clone(),
             ..Leadership::default()
         }
@@ -398,11 +404,9 @@ impl Sim {
     /// have all committed entries.
     pub(crate) fn set_vote(&mut self, host: usize, votes: bool) -> bool {
         let previous_vote = std::mem::replace(&mut self.hosts[host].is_voter, votes);
-        let voters: Vec<usize> = (0..self.hosts.len()).filter(|other| self.hosts[*other].is_voter).collect();
-        let has_all_entries =
-            |other: &&usize| self.log.synced_len[**other] >= self.log.committed_len && !self.log.has_old_disk[**other];
+        let complete_voters = self.voters().filter(|voter| self.log.has_all_committed_entries(*voter)).count();
         let has_leader = self.log.leader.is_some_and(|leader| self.has_majority(leader));
-        if !has_leader || voters.iter().filter(has_all_entries).count() <= voters.len() / 2 {
+        if !has_leader || !self.is_majority(complete_voters) {
             self.hosts[host].is_voter = previous_vote;
             return false;
         }

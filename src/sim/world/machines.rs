@@ -4,7 +4,7 @@ use super::agents::{Behavior, OrphanedStart, RunningAction, RunningService, Serv
 use super::network::HeardPeer;
 use super::watchdogs::SimWatchdog;
 use super::{START_WALL_MS, Sim, SimEvent};
-use crate::check::Invariant;
+use crate::check::{Invariant, RateCounter};
 use crate::files::SimDisk;
 use crate::guests::Hypervisor;
 use crate::rng::Rng;
@@ -13,7 +13,7 @@ use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
 use hafen_reconcile::{Effect, Event, Node, ReconcilerConfig, RetirementReason};
-use hafen_state::{FEATURE_LEVEL, JoinInfo, Phase};
+use hafen_state::{Command, FEATURE_LEVEL, JoinInfo, Phase, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,8 +27,15 @@ const MAX_WAKES_PER_SECOND: u32 = 60;
 /// The time in which the cluster notices that an admin has moved a service by hand, ms. It covers a monitor and probes
 /// on all nodes.
 const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
-/// The age of the status that an operator sees when he requests fencing, ms.
+/// The age of the status that an operator sees when requesting fencing, ms.
 const OPERATOR_VIEW_AGE_MS: u64 = 30_000;
+
+/// Why a machine cannot be replaced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ReplaceError {
+    NotProvenOff,
+    NoQuorum,
+}
 
 /// The true state of one machine.
 #[derive(Clone)]
@@ -39,7 +46,7 @@ pub struct SimHost {
     pub is_powered: bool,
     pub boot_count: u64,
     boot_id: BootId,
-    /// When this boot began. `previous_boot_id` is the id of the previous boot.
+    /// When this boot began.
     booted_at: u64,
     previous_boot_id: BootId,
     pub incarnation_counter: u64,
@@ -52,12 +59,13 @@ pub struct SimHost {
     pub disk_stalled_until: u64,
     /// The additional delay of its messages, ms.
     pub extra_delay_ms: u64,
-    /// The error of its wall clock, ms. `drift` is the error in the speed of its monotonic clock, in millionths.
+    /// The error of its wall clock, ms.
     pub clock_offset_ms: i64,
     /// The largest value that `clock_offset_ms` ever had: other nodes may have read the clock at that time.
     pub max_clock_offset_ms: i64,
+    /// The error in the speed of its monotonic clock, in millionths.
     drift_ppm: i64,
-    /// The feature level of the installed program.
+    /// The feature level of the installed version.
     pub feature_level: u32,
     pub daemon: Option<SimDaemon>,
     /// The index of the newest state on its disk.
@@ -103,14 +111,14 @@ pub struct SimDaemon {
     pub incarnation: Incarnation,
     /// The table of the heartbeat thread: when each peer was last heard.
     pub table: HeartbeatTable,
-    /// The last lease that the node was told of. Its value is the sending time of the heartbeat that was acknowledged.
+    /// The last lease that the node has received: the sending time of the heartbeat that was acknowledged.
     pub last_lease: Option<Duration>,
     /// The index of the newest state that the node has received.
     pub state_index: usize,
     wake_at: Option<u64>,
     pub started_at: u64,
     pub watched_instances: BTreeSet<InstanceId>,
-    wakes_in_second: (u64, u32),
+    wake_ups: RateCounter,
 }
 
 impl SimDaemon {
@@ -168,7 +176,7 @@ impl SimHost {
         self.falsely_fenced_boot == Some(self.boot_count) || self.exclusion.is_some()
     }
 
-    /// Excuses services that an admin moved here by hand shortly before the time `lost`. The cluster had no chance to
+    /// Exempts services that an admin moved here by hand shortly before `lost_at`. The cluster had no chance to
     /// notice the move: only the next monitor on the previous host would have shown it.
     pub fn exempt_recently_moved(&mut self, lost_at: u64) {
         for service in self.services.values_mut() {
@@ -215,11 +223,15 @@ impl Sim {
         if machine.is_up || !machine.is_powered || machine.boot_count != previous_boot || machine.stays_off {
             return;
         }
-        (machine.is_up, machine.boot_count, machine.incarnation_counter) = (true, previous_boot + 1, 0);
+        machine.is_up = true;
+        machine.boot_count = previous_boot + 1;
+        machine.incarnation_counter = 0;
         let boot_id = BootId::new(format!("{}-b{}", machine.name, machine.boot_count))
             .with_machine_number(machine.machine_number);
-        (machine.previous_boot_id, machine.booted_at) = (std::mem::replace(&mut machine.boot_id, boot_id), self.now);
-        (machine.paused_until, machine.stalled_until) = (0, 0);
+        machine.previous_boot_id = std::mem::replace(&mut machine.boot_id, boot_id);
+        machine.booted_at = self.now;
+        machine.paused_until = 0;
+        machine.stalled_until = 0;
         self.trace_notable(|| format!("n{} boots ({})", host + 1, previous_boot + 1));
         let delay = self.rng.range(50, 500);
         self.enqueue(delay, SimEvent::DaemonStart { host, boot: previous_boot + 1 });
@@ -239,19 +251,43 @@ impl Sim {
         machine.orphaned_starts.clear();
         machine.heard_peers.clear();
         machine.watchdog = None;
-        (machine.paused_until, machine.stalled_until) = (0, 0);
+        machine.paused_until = 0;
+        machine.stalled_until = 0;
         self.crash_hypervisor(host);
         self.forget_unsynced(host);
         self.checker.forget_daemon(host);
         self.checker.record_crash(host);
-        lost_services.keys().for_each(|service_id| self.checker.record_death(host, service_id));
+        for service_id in lost_services.keys() {
+            self.checker.record_death(host, service_id);
+        }
     }
 
-    /// Replaces a machine that is off with one that has an empty disk and this number.
-    pub fn replace_machine(&mut self, host: usize, machine_number: u64) {
+    /// A machine with an empty disk joins under the name of this host, which must be off.
+    pub fn replace_machine(&mut self, host: usize) -> Result<(), ReplaceError> {
+        let node = self.hosts[host].name.clone();
+        if self.hosts[host].is_up || !self.newest_state().is_vacant(&node) {
+            return Err(ReplaceError::NotProvenOff);
+        }
+        let number = self.newest_state().index.0;
+        let token = StoredToken {
+            secret_hash: Digest::default(),
+            role: StoredTokenRole::Node,
+            expires_ms: u64::MAX,
+            by: "ann".to_owned(),
+            used_by: None,
+        };
+        let commands = vec![
+            Command::Vacate { node: node.clone() },
+            Command::PutToken { id: number, token },
+            Command::Admit { token: number, node, addresses: Vec::new(), port: 7443 },
+        ];
+        if !self.submit_as_operator(commands) {
+            return Err(ReplaceError::NoQuorum);
+        }
         self.restore_old_disk(host, usize::MAX);
-        self.hosts[host].machine_number = machine_number;
+        self.hosts[host].machine_number = number;
         self.hosts[host].disk = SimDisk::default();
+        Ok(())
     }
 
     /// The machine stops immediately, and does not boot again by itself.
@@ -269,7 +305,8 @@ impl Sim {
 
     pub fn power_on(&mut self, host: usize) {
         self.hosts[host].is_powered = true;
-        let (delay, boot) = (self.rng.range(1_500, 4_000), self.hosts[host].boot_count);
+        let delay = self.rng.range(1_500, 4_000);
+        let boot = self.hosts[host].boot_count;
         self.enqueue(delay, SimEvent::Boot { host, boot });
     }
 
@@ -292,7 +329,9 @@ impl Sim {
         }
         self.mark_interrupted_reloads(host);
         self.last_serial += 1;
-        let (daemon_id, boot, now) = (self.last_serial, self.boot_id(host), self.now);
+        let daemon_id = self.last_serial;
+        let boot = self.boot_id(host);
+        let now = self.now;
         let table = self.new_table(host, self.hosts[host].incarnation_counter + 1);
         let machine = &mut self.hosts[host];
         machine.incarnation_counter += 1;
@@ -309,7 +348,7 @@ impl Sim {
         };
         let config = ReconcilerConfig { node: machine.name.clone(), incarnation: incarnation.clone(), facts, cores: 2 };
         let node = Node::new(config, machine.monotonic_clock(now));
-        let (watched_instances, wakes_in_second, state_index) = (BTreeSet::new(), (0, 0), machine.applied_index);
+        let state_index = machine.applied_index;
         machine.daemon = Some(SimDaemon {
             id: daemon_id,
             node,
@@ -319,19 +358,20 @@ impl Sim {
             state_index,
             wake_at: None,
             started_at: now,
-            watched_instances,
-            wakes_in_second,
+            watched_instances: BTreeSet::new(),
+            wake_ups: RateCounter::default(),
         });
         self.trace_step(|| format!("the daemon of n{} starts", host + 1));
         // The daemon starts with the state on its own disk, however old it is.
-        let (state, graph) = (Arc::clone(&self.states[state_index]), self.graph(state_index));
+        let state = Arc::clone(&self.states[state_index]);
+        let graph = self.graph(state_index);
         let sets = self.hosts[host].disk.memory.records.keys().cloned().collect();
         self.step_daemon(host, [Event::FileSetsFound(sets), Event::CommittedWith { state, graph }]);
         self.enqueue(5, SimEvent::DeliverState { host, daemon_id });
     }
 
-    /// Notes the reloads whose end the previous daemon did not report. The new daemon uses the parameters of the start,
-    /// whether the reload took effect or not.
+    /// Records the reloads whose end the previous daemon did not report. The new daemon uses the parameters of the
+    /// start, whether the reload took effect or not.
     fn mark_interrupted_reloads(&mut self, host: usize) {
         let state = Arc::clone(self.newest_state());
         let claims = state.claims_on(&self.hosts[host].name).filter(|(_, claim)| claim.phase == Phase::Reloading);
@@ -345,7 +385,7 @@ impl Sim {
     /// The log passes its newest applied state to the daemon.
     pub fn deliver_state(&mut self, host: usize, daemon_id: u64) {
         let newest_index = (self.states.len() - 1).min(self.log.acked_len[host]);
-        let is_reached = self.log.leader.is_some_and(|leader| self.can_reach(leader, host));
+        let is_reached = self.is_reached_by_leader(host);
         let has_newer_state = self.daemon(host, daemon_id).is_some_and(|daemon| daemon.state_index < newest_index);
         if !has_newer_state || !is_reached || self.hosts[host].exclusion.is_some() {
             return;
@@ -354,28 +394,35 @@ impl Sim {
             daemon.state_index = newest_index;
         }
         self.hosts[host].applied_index = newest_index;
-        let (state, graph) = (Arc::clone(&self.states[newest_index]), self.graph(newest_index));
+        let state = Arc::clone(&self.states[newest_index]);
+        let graph = self.graph(newest_index);
         self.step_daemon(host, [Event::CommittedWith { state, graph }]);
     }
 
     pub fn wake_daemon(&mut self, host: usize, daemon_id: u64) {
         let now = self.now;
-        let Some(daemon) = self.daemon(host, daemon_id).filter(|daemon| daemon.wake_at.is_some_and(|at| at <= now))
-        else {
+        let Some(daemon) = self.daemon(host, daemon_id) else { return };
+        if daemon.wake_at.is_none_or(|at| at > now) {
             return;
-        };
+        }
         daemon.wake_at = None;
-        let second = now / 1_000;
-        daemon.wakes_in_second =
-            (second, if daemon.wakes_in_second.0 == second { daemon.wakes_in_second.1 + 1 } else { 1 });
-        if daemon.wakes_in_second.1 > MAX_WAKES_PER_SECOND {
+        if daemon.wake_ups.record(now) > MAX_WAKES_PER_SECOND {
             return self.report_violation(Invariant::Rest, format!("the daemon of n{} spins", host + 1));
         }
         self.step_daemon(host, [Event::Tick]);
     }
 
+    /// Passes an event to a daemon, unless that daemon has ended.
+    pub fn deliver_event(&mut self, host: usize, daemon_id: u64, event: Event) {
+        if self.daemon(host, daemon_id).is_some() {
+            self.step_daemon(host, [event]);
+        }
+    }
+
+    /// Runs one step of the daemon of a host, and performs its effects.
     pub fn step_daemon(&mut self, host: usize, events: impl IntoIterator<Item = Event>) {
-        let (now, wall_ms) = (self.now, self.wall_clock_ms(host));
+        let now = self.now;
+        let wall_ms = self.wall_clock_ms(host);
         let machine = &mut self.hosts[host];
         let clock = machine.monotonic_clock(now);
         let Some(daemon) = &mut machine.daemon else { return };
@@ -383,7 +430,7 @@ impl Sim {
         let effects = daemon.node.step_all(clock, wall_ms, events);
         let wake_at = daemon.node.next_wake();
         let wake_at = wake_at.map(|at| machine.true_time(at).max(now + 1));
-        let daemon = machine.daemon.as_mut().expect("it was there a moment ago");
+        let daemon = machine.daemon.as_mut().expect("the daemon has just made a step");
         if let Some(at) = wake_at
             && daemon.wake_at.is_none_or(|scheduled_at| at < scheduled_at)
         {
@@ -420,8 +467,8 @@ impl Sim {
                     daemon.watched_instances.remove(&instance);
                 }
             }
-            Effect::Fence { attempt, target, timeout, devices: device_overrides } => {
-                self.run_fence_attempt(host, daemon_id, attempt, &target, &device_overrides, timeout);
+            Effect::Fence { attempt, target, timeout, devices } => {
+                self.run_fence_attempt(host, daemon_id, attempt, &target, &devices, timeout);
             }
             Effect::CheckDevice { name, target, .. } => self.check_device(host, daemon_id, name, &target),
             Effect::SendCommitStatus { number, status, .. } => self.send_commit_status(host, daemon_id, number, status),
@@ -448,7 +495,8 @@ impl Sim {
                 if self.hosts[host].exclusion == Some(RetirementReason::LeftBehind) {
                     return;
                 }
-                let (delay, boot) = (self.rng.range(500, 3_000), self.hosts[host].boot_count);
+                let delay = self.rng.range(500, 3_000);
+                let boot = self.hosts[host].boot_count;
                 self.enqueue(delay, SimEvent::DaemonStart { host, boot });
             }
         }

@@ -1,6 +1,6 @@
 //! The simulated world: one queue of future events, ordered by time, and the true state.
 //!
-//! `log`, `links`, `machines`, `agents` and `devices` are its parts; `faults` disturbs it; `check` compares the true
+//! `log`, `network`, `machines`, `agents` and `devices` are its parts; `faults` disturbs it; `check` compares the true
 //! state with what is allowed. Nodes see only what their own daemon would see.
 
 pub(crate) mod agents;
@@ -45,8 +45,8 @@ const CONVERGENCE_TIMEOUT_MS: u64 = 150_000;
 const JOIN_GRACE_MS: u64 = 120_000;
 /// How long the cluster must stay in its final state, ms.
 const STABLE_PERIOD_MS: u64 = 1_500;
-/// In this percentage of the seeds, the final state is watched for [`LONG_STABLE_PERIOD_MS`]. In this time, the log may get at most
-/// [`MAX_IDLE_ENTRIES`].
+/// In this percentage of the seeds, the final state is watched for [`LONG_STABLE_PERIOD_MS`]. In this time, the log may
+/// get at most [`MAX_IDLE_ENTRIES`].
 const LONG_STABLE_PERCENT: u64 = 4;
 const LONG_STABLE_PERIOD_MS: u64 = 12_000;
 /// The log entries that an idle cluster may write: ticks, and late repetitions of a leader.
@@ -213,8 +213,7 @@ pub struct RunStats {
     pub simulated_ms: u64,
     pub fences: u64,
     pub starts: u64,
-    /// Operations on clones with `notify` that ran after their copies had been notified. `reloads` counts reloads in
-    /// place.
+    /// Operations on clones with `notify` that ran after their instances had been notified.
     pub notified_ops: u64,
     pub reloads: u64,
     pub contradictions: u64,
@@ -249,8 +248,9 @@ pub struct Sim {
     pub databases: replication::SimDatabases,
     /// Set once a commit of `commits` was made.
     pub manifests: Option<super::commits::SimManifests>,
-    /// The spec of the next push. `pushed` is the digest of the last one.
+    /// The spec of the next push.
     pub spec: Spec,
+    /// The digest of the last push.
     pub(super) pushed_digest: Option<Digest>,
     pub states: Vec<Arc<State>>,
     pub(super) graphs: Vec<Option<Arc<Graph>>>,
@@ -267,7 +267,7 @@ pub struct Sim {
     uses_long_stable_period: bool,
 }
 
-/// The importance of a line of the story.
+/// The importance of a line of the trace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TraceLevel {
     /// Only useful for finding an error in the code.
@@ -280,12 +280,20 @@ pub enum TraceLevel {
     Fault,
 }
 
-/// A line of the story.
+/// A line of the trace.
 #[derive(Debug, Clone)]
 pub struct TraceLine {
     pub at_ms: u64,
     pub text: String,
     pub level: TraceLevel,
+}
+
+/// The moment since which the cluster has had nothing left to do.
+#[derive(Clone, Copy)]
+struct StablePeriod {
+    since: u64,
+    /// The number of committed states at that moment.
+    state_count: usize,
 }
 
 impl Sim {
@@ -363,40 +371,49 @@ impl Sim {
         self.enqueue(self.faults_end_at - now, SimEvent::EndAllFaults);
     }
 
-    /// Records the story from now on.
+    /// Records the trace from now on.
     pub fn enable_trace(&mut self) {
         self.trace = Some(Vec::new());
     }
+
     pub fn trace(&self) -> &[TraceLine] {
         self.trace.as_deref().unwrap_or_default()
     }
+
     pub fn trace_detail(&mut self, text: impl FnOnce() -> String) {
         self.trace_at(TraceLevel::Detail, text);
     }
+
     pub fn trace_step(&mut self, text: impl FnOnce() -> String) {
         self.trace_at(TraceLevel::Step, text);
     }
+
     pub fn trace_notable(&mut self, text: impl FnOnce() -> String) {
         self.trace_at(TraceLevel::Notable, text);
     }
+
     pub fn trace_fault(&mut self, text: impl FnOnce() -> String) {
         self.trace_at(TraceLevel::Fault, text);
     }
+
     /// Adds a line to the trace. The text is built only if the trace is enabled.
     pub fn trace_at(&mut self, level: TraceLevel, text: impl FnOnce() -> String) {
         if let Some(trace) = &mut self.trace {
             trace.push(TraceLine { at_ms: self.now, text: text(), level });
         }
     }
+
     pub fn report_violation(&mut self, invariant: Invariant, message: String) {
         self.trace_notable(|| format!("VIOLATED {invariant}: {message}"));
         let at = self.now;
         self.first_violation.get_or_insert(Violation { at_ms: at, invariant, message });
     }
+
     pub fn enqueue(&mut self, delay_ms: u64, sim_event: SimEvent) {
         self.last_serial += 1;
         self.queue.insert((self.now + delay_ms, self.last_serial), sim_event);
     }
+
     /// Whether such a command has been sent and may still be committed.
     pub(super) fn is_command_in_flight(&self, matches: impl Fn(&Command) -> bool) -> bool {
         let sent = self.queue.values().filter_map(|sim_event| {
@@ -406,12 +423,30 @@ impl Sim {
         let written = self.log.slots[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
         sent.chain(written).flatten().any(matches)
     }
+
     pub fn newest_state(&self) -> &Arc<State> {
-        self.states.last().expect("there is always the first")
+        self.states.last().expect("the initial state is never removed")
     }
+
     pub fn host_index(&self, name: &NodeId) -> usize {
-        self.hosts.iter().position(|host| &host.name == name).expect("nodes are hosts")
+        self.hosts.iter().position(|host| &host.name == name).expect("every node has a host")
     }
+
+    /// The indexes of the hosts that vote.
+    pub fn voters(&self) -> impl Iterator<Item = usize> + '_ {
+        (0..self.hosts.len()).filter(|host| self.hosts[*host].is_voter)
+    }
+
+    /// Whether this many voters are more than half of all voters.
+    pub fn is_majority(&self, voter_count: usize) -> bool {
+        voter_count > self.voters().count() / 2
+    }
+
+    /// The hosts on which a service truly runs.
+    pub fn hosts_running(&self, service_id: &ServiceId) -> Vec<usize> {
+        (0..self.hosts.len()).filter(|host| self.hosts[*host].services.contains_key(service_id)).collect()
+    }
+
     pub fn are_faults_over(&self) -> bool {
         self.have_faults_ended
     }
@@ -429,43 +464,59 @@ impl Sim {
 
     /// Runs until the end: first the faults, then until the cluster has nothing left to do.
     pub fn run(&mut self) -> Result<RunStats, Violation> {
-        let mut stable_since: Option<(u64, usize)> = None;
+        let mut stable: Option<StablePeriod> = None;
         while let Some(((at, _), sim_event)) = self.queue.pop_first() {
             self.now = at;
             let is_heartbeat = matches!(sim_event, SimEvent::SendHeartbeats);
             self.handle_event(sim_event);
-            if let Some(violation) = self.first_violation.take() {
-                return Err(violation);
-            }
+            self.take_violation()?;
             if !is_heartbeat || !self.have_faults_ended || self.now < self.faults_end_at + 1_000 {
                 continue;
             }
-            let stable_period = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
-            let valid_stable_since = stable_since.filter(|(since, _)| *since >= self.last_operator_action_at);
-            match (self.convergence_problem(), valid_stable_since) {
-                (None, None) => stable_since = Some((self.now, self.states.len())),
-                (None, Some((since, state_count))) if self.now > since + stable_period => {
-                    self.check_idle_entries(self.states.len() - state_count, MAX_IDLE_ENTRIES);
-                    self.check_replicas();
-                    self.stats.entries = self.states.len() as u64;
-                    self.stats.simulated_ms = self.now;
-                    return self.first_violation.take().map_or_else(|| Ok(self.stats.clone()), Err);
-                }
-                (None, Some(_)) => {}
-                (Some(problem), _) if self.now > self.faults_end_at + self.convergence_timeout_ms() => {
-                    let timeout_s = self.convergence_timeout_ms() / 1_000;
-                    self.report_violation(
-                        Invariant::Fixpoint,
-                        format!("no rest {timeout_s} s after the last fault: {problem}"),
-                    );
-                }
-                (Some(_), _) => stable_since = None,
+            if let Some(problem) = self.convergence_problem() {
+                stable = None;
+                self.check_convergence_deadline(&problem);
+                self.take_violation()?;
+                continue;
             }
-            if let Some(violation) = self.first_violation.take() {
-                return Err(violation);
+            let required_ms = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
+            match stable {
+                Some(period) if period.since >= self.last_operator_action_at => {
+                    if self.now > period.since + required_ms {
+                        return self.finish(period);
+                    }
+                }
+                Some(_) | None => stable = Some(StablePeriod { since: self.now, state_count: self.states.len() }),
             }
+            self.take_violation()?;
         }
         Err(Violation { at_ms: self.now, invariant: Invariant::Fixpoint, message: "the queue ran dry".into() })
+    }
+
+    /// Runs the final checks of a cluster that has been stable for long enough.
+    fn finish(&mut self, stable: StablePeriod) -> Result<RunStats, Violation> {
+        self.check_idle_entries(self.states.len() - stable.state_count, MAX_IDLE_ENTRIES);
+        self.check_replicas();
+        self.stats.entries = self.states.len() as u64;
+        self.stats.simulated_ms = self.now;
+        self.take_violation()?;
+        Ok(self.stats.clone())
+    }
+
+    /// Returns the first violation that a checker has reported since the last call.
+    fn take_violation(&mut self) -> Result<(), Violation> {
+        match self.first_violation.take() {
+            Some(violation) => Err(violation),
+            None => Ok(()),
+        }
+    }
+
+    fn check_convergence_deadline(&mut self, problem: &str) {
+        let timeout_ms = self.convergence_timeout_ms();
+        if self.now > self.faults_end_at + timeout_ms {
+            let message = format!("no rest {} s after the last fault: {problem}", timeout_ms / 1_000);
+            self.report_violation(Invariant::Fixpoint, message);
+        }
     }
 
     fn convergence_timeout_ms(&self) -> u64 {
@@ -482,9 +533,7 @@ impl Sim {
             let ((at, _), sim_event) = entry.remove_entry();
             self.now = at;
             self.handle_event(sim_event);
-            if let Some(violation) = self.first_violation.take() {
-                return Err(violation);
-            }
+            self.take_violation()?;
         }
         self.now = self.now.max(until);
         Ok(())
@@ -531,14 +580,10 @@ impl Sim {
                 self.complete_orphaned_start(host, boot, &service_id)
             }
             SimEvent::ProcessDied { host, daemon_id, instance } => {
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [Event::ProcessDied { instance }]);
-                }
+                self.deliver_event(host, daemon_id, Event::ProcessDied { instance });
             }
             SimEvent::DeliverEvent { host, daemon_id, event } => {
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [*event]);
-                }
+                self.deliver_event(host, daemon_id, *event);
             }
             SimEvent::PowerOff { target } => self.power_off(target),
             SimEvent::FenceDone { host, daemon_id, attempt, target, report } => {
@@ -546,30 +591,23 @@ impl Sim {
             }
             SimEvent::PowerOn { host, daemon_id, attempt, target } => {
                 self.power_on(target);
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [Event::SwitchedOn { attempt, error: None }]);
-                }
+                self.deliver_event(host, daemon_id, Event::SwitchedOn { attempt, error: None });
             }
             SimEvent::DeviceChecked { host, daemon_id, device, reading } => {
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [Event::DeviceChecked { device, reading }]);
-                }
+                self.deliver_event(host, daemon_id, Event::DeviceChecked { device, reading });
             }
             SimEvent::StatusArrivesAtForge { host, daemon_id, index, status } => {
                 self.receive_commit_status(host, daemon_id, index, status)
             }
             SimEvent::ForgeAnswered { host, daemon_id, index, status, delivery } => {
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(
-                        host,
-                        [Event::CommitStatusSent { number: index, status, delivery, retry_after: None }],
-                    );
-                }
+                self.deliver_event(
+                    host,
+                    daemon_id,
+                    Event::CommitStatusSent { number: index, status, delivery, retry_after: None },
+                );
             }
             SimEvent::WatchdogArmed { host, daemon_id, facts } => {
-                if self.daemon(host, daemon_id).is_some() {
-                    self.step_daemon(host, [Event::WatchdogArmed(Ok(facts))]);
-                }
+                self.deliver_event(host, daemon_id, Event::WatchdogArmed(Ok(facts)));
             }
             SimEvent::WatchdogFires { host, boot, pet_serial } => self.fire_watchdog(host, boot, pet_serial),
             SimEvent::Boot { host, boot } => self.boot_machine(host, boot),
@@ -582,7 +620,7 @@ impl Sim {
         }
     }
 
-    /// Makes the next action of this kind for a thing go wrong on a host.
+    /// Makes the next action of this kind for a service go wrong on a host.
     pub fn break_agent(&mut self, host: usize, service_id: ServiceId, kind: ActionKind, mode: Behavior) {
         self.hosts[host].next_action_faults.insert((service_id, kind), mode);
     }

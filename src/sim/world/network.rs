@@ -29,7 +29,8 @@ const POLL_DELAY_MS: u64 = 15;
 /// The maximum number of heartbeats that wait for a daemon or are on their way to it. Further ones are lost, as with a
 /// full buffer.
 const MAX_INBOX_LEN: usize = 128;
-/// On a lossy link, this percentage of the heartbeats arrives twice, the second time up to [`MAX_DUPLICATE_DELAY_MS`] ms later.
+/// On a lossy link, this percentage of the heartbeats arrives twice, the second time up to
+/// [`MAX_DUPLICATE_DELAY_MS`] later.
 const DUPLICATE_PERCENT: u64 = 20;
 const MAX_DUPLICATE_DELAY_MS: u64 = 4_000;
 
@@ -83,15 +84,13 @@ impl Sim {
             let wall = self.wall_clock_ms(from);
             let Some(daemon) = &mut self.hosts[from].daemon else { continue };
             daemon.table.set_log_progress(daemon.node.own_pace());
-            let (seq, pace, heard) =
-                (daemon.table.next_seq(now), daemon.table.log_progress_at(now, wall), daemon.table.heard_entries());
             let beat = Heartbeat {
                 from: name,
                 incarnation: daemon.incarnation.clone(),
-                seq,
+                seq: daemon.table.next_seq(now),
                 link: 0,
-                log_progress: pace,
-                heard,
+                log_progress: daemon.table.log_progress_at(now, wall),
+                heard: daemon.table.heard_entries(),
             };
             let beat = Arc::new(beat);
             for to in 0..self.hosts.len() {
@@ -115,12 +114,10 @@ impl Sim {
             return;
         }
         let arrives_at = self.now + self.message_delay_ms(from, to);
-        let duplicate_at = (is_lossy_link && self.rng.chance_percent(DUPLICATE_PERCENT))
-            .then(|| arrives_at + self.rng.range(1, MAX_DUPLICATE_DELAY_MS));
-        for arrival_time in [Some(arrives_at), duplicate_at].into_iter().flatten() {
-            if self.hosts[to].inbox.len() < MAX_INBOX_LEN {
-                self.hosts[to].inbox.push((arrival_time, Arc::clone(beat)));
-            }
+        self.hosts[to].queue_heartbeat(arrives_at, beat);
+        if is_lossy_link && self.rng.chance_percent(DUPLICATE_PERCENT) {
+            let duplicate_at = arrives_at + self.rng.range(1, MAX_DUPLICATE_DELAY_MS);
+            self.hosts[to].queue_heartbeat(duplicate_at, beat);
         }
     }
 
@@ -131,14 +128,9 @@ impl Sim {
             if !self.is_awake(host) {
                 continue;
             }
-            let Some((daemon_id, state_index)) =
-                self.hosts[host].daemon.as_ref().map(|daemon| (daemon.id, daemon.state_index))
-            else {
-                continue;
-            };
-            let is_reached_by_leader = self.log.leader.is_some_and(|leader| self.can_reach(leader, host));
-            if is_reached_by_leader && state_index < newest_index {
-                self.enqueue(20, SimEvent::DeliverState { host, daemon_id });
+            let Some(daemon) = &self.hosts[host].daemon else { continue };
+            if self.is_reached_by_leader(host) && daemon.state_index < newest_index {
+                self.enqueue(20, SimEvent::DeliverState { host, daemon_id: daemon.id });
             }
             self.read_inbox(host);
             let lease = self.lease_event(host);
@@ -159,12 +151,17 @@ impl Sim {
     fn lease_event(&mut self, host: usize) -> Option<Event> {
         let daemon = self.hosts[host].daemon.as_mut()?;
         let sent_at = daemon.table.contacts().lease_start?;
-        (daemon.last_lease.replace(sent_at) != Some(sent_at)).then_some(Event::LeaseRenewed { sent_at })
+        if daemon.last_lease == Some(sent_at) {
+            return None;
+        }
+        daemon.last_lease = Some(sent_at);
+        Some(Event::LeaseRenewed { sent_at })
     }
 
     /// Makes a daemon read the heartbeats that have arrived.
     fn read_inbox(&mut self, host: usize) {
-        let (now, resumed_at) = (self.now, self.hosts[host].paused_until);
+        let now = self.now;
+        let resumed_at = self.hosts[host].paused_until;
         let mut arrived_beats = Vec::new();
         self.hosts[host].inbox.retain(|(at, beat)| {
             let has_arrived = *at <= now;
@@ -183,13 +180,13 @@ impl Sim {
             let Some(daemon) = &mut self.hosts[host].daemon else { return };
             // Same rule as in the heartbeat thread: a beat that was not there at the last reading arrived after it.
             let arrived_at = arrived_at.max(daemon.table.contacts().as_of);
-            let is_accepted = daemon.table.accept(&beat, arrived_at).is_ok() && {
-                // A beat counts only if its boot represents the peer. A boot that has never heard this host may be a
-                // recording, so a boot that has heard it comes first.
-                let peer = daemon.table.contacts().peers.get(&beat.from);
-                peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == beat.incarnation)
-            };
-            if is_accepted {
+            if daemon.table.accept(&beat, arrived_at).is_err() {
+                continue;
+            }
+            // A beat counts only if its boot represents the peer. A boot that has never heard this host may be a
+            // recording, so a boot that has heard it comes first.
+            let peer = daemon.table.contacts().peers.get(&beat.from);
+            if peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == beat.incarnation) {
                 let from = self.host_index(&beat.from);
                 self.hosts[host].record_heartbeat(from, &beat.incarnation.boot, at);
             }
@@ -202,7 +199,8 @@ impl Sim {
     /// The heartbeat table of a daemon that starts. It listens for all other hosts.
     pub fn new_table(&self, host: usize, counter: u64) -> HeartbeatTable {
         let machine = &self.hosts[host];
-        let (now, interval) = (machine.monotonic_clock(self.now), Duration::from_millis(HEARTBEAT_INTERVAL_MS));
+        let now = machine.monotonic_clock(self.now);
+        let interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
         let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter };
         let stall_threshold = FailureDetection::DEFAULT.suspect_after / 2;
         let mut table = HeartbeatTable::new(machine.name.clone(), incarnation, interval, stall_threshold, now);
@@ -213,23 +211,27 @@ impl Sim {
 
     /// Whether an awake host has heard this boot of another host without a gap for at least `ms`.
     pub fn hears_steadily(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
-        let heard_peer = self.hosts[host].heard_peers.get(&other);
-        let is_steady = |heard_peer: &HeardPeer| {
-            self.now - heard_peer.last_heard_at <= MAX_HEARTBEAT_GAP_MS && self.now - heard_peer.steady_since >= ms
-        };
-        self.is_awake(host) && heard_peer.is_some_and(|heard_peer| &heard_peer.boot == boot && is_steady(heard_peer))
+        let Some(heard_peer) = self.hosts[host].heard_peers.get(&other) else { return false };
+        self.is_awake(host)
+            && heard_peer.boot == *boot
+            && self.now - heard_peer.last_heard_at <= MAX_HEARTBEAT_GAP_MS
+            && self.now - heard_peer.steady_since >= ms
     }
 
     fn heartbeat_snapshots(&self, host: usize) -> (ContactSnapshot, ProgressSnapshot) {
-        let daemon = self.hosts[host].daemon.as_ref();
-        let snapshots_of = |table: &HeartbeatTable| {
-            (ContactSnapshot::from_table(table.contacts()), ProgressSnapshot::from_table(table.contacts(), None))
-        };
-        daemon.map(|daemon| snapshots_of(&daemon.table)).unwrap_or_default()
+        let Some(daemon) = &self.hosts[host].daemon else { return Default::default() };
+        let contacts = daemon.table.contacts();
+        (ContactSnapshot::from_table(contacts), ProgressSnapshot::from_table(contacts, None))
     }
 }
 
 impl super::machines::SimHost {
+    fn queue_heartbeat(&mut self, arrives_at: u64, beat: &Arc<Heartbeat>) {
+        if self.inbox.len() < MAX_INBOX_LEN {
+            self.inbox.push((arrives_at, Arc::clone(beat)));
+        }
+    }
+
     fn record_heartbeat(&mut self, from: usize, boot: &BootId, at: u64) {
         let recent = self.heard_peers.get(&from).filter(|previous| {
             &previous.boot == boot && at.saturating_sub(previous.last_heard_at) <= MAX_HEARTBEAT_GAP_MS
@@ -252,15 +254,7 @@ mod tests {
         builder.resources(&["db"]);
         builder.locate("db", "n2", Strength::Preferred, 5);
         builder.spec.resources.values_mut().for_each(shorten_timeouts);
-        let (levels, faults) = (BTreeMap::new(), Vec::new());
-        let mut sim = Sim::new(&Schedule {
-            seed: 1,
-            cluster_id: 1,
-            has_early_faults: false,
-            spec: builder.spec,
-            feature_levels: levels,
-            faults,
-        });
+        let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
         sim.run_until(30_000).unwrap();
         assert_eq!(hosts_with_services(&sim), [1]);
         sim

@@ -2,7 +2,7 @@
 //!
 //! The checkers compare what a replica truly has with what was written. They read no record of the log.
 
-use super::agents::{ServiceId, instance_service_id, resource_service_id};
+use super::agents::{ServiceId, claim_runs_service, instance_service_id, resource_service_id};
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
@@ -16,7 +16,7 @@ const LOSS_WINDOW_MS: u64 = 15_000;
 /// The same for a replica whose node is suspect. The log takes it out of sync at once.
 const SUSPECT_LOSS_WINDOW_MS: u64 = 2 * HEARTBEAT_INTERVAL_MS;
 
-/// The data of all replicated things.
+/// The data of all replicated services.
 #[derive(Debug, Clone, Default)]
 pub struct SimDatabases(BTreeMap<ServiceId, SimDatabase>);
 
@@ -34,7 +34,7 @@ struct DatabaseReplica {
     /// The number of its last write.
     replicated_write: u64,
     lags_until: u64,
-    /// While it lags, its `promoteIf` hangs instead of saying no.
+    /// While it lags, its `promoteIf` hangs instead of failing.
     sync_check_hangs: bool,
     /// For how long it has missed writes while the cluster could notice that, and while its node was suspect, ms.
     missed_ms: u64,
@@ -74,10 +74,7 @@ impl Sim {
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.role == Role::Promoted) {
             let host = self.host_index(&key.node);
             let machine = &self.hosts[host];
-            let is_same_service = state
-                .definitions
-                .get(&claim.definition)
-                .is_some_and(|definition| instance_service_id(&key.instance, definition) == *service_id);
+            let is_same_service = claim_runs_service(state, &key.instance, claim, service_id);
             let is_running = machine
                 .services
                 .get(service_id)
@@ -97,7 +94,8 @@ impl Sim {
     fn take_write(&mut self, service_id: &ServiceId, primary: usize) {
         let is_new_primary = self.database(service_id).last_writer.replace(primary) != Some(primary);
         self.database(service_id).last_write += 1;
-        let (last_write, is_primary_observable) = (self.database(service_id).last_write, self.is_observable(primary));
+        let last_write = self.database(service_id).last_write;
+        let is_primary_observable = self.is_observable(primary);
         for host in 0..self.hosts.len() {
             if host == primary || self.is_replicating(service_id, host, primary) {
                 self.database(service_id).replica(host).catch_up(last_write);
@@ -113,7 +111,7 @@ impl Sim {
                 if is_primary_observable && is_suspect { replica.missed_suspect_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
             replica.is_stale |=
                 replica.missed_ms > LOSS_WINDOW_MS || replica.missed_suspect_ms > SUSPECT_LOSS_WINDOW_MS;
-            // A replica must have caught up with this very primary.
+            // A replica must have caught up with the current primary.
             replica.is_stale |= is_new_primary && last_write > 1;
         }
     }
@@ -172,23 +170,28 @@ impl Sim {
             .map(|(_, definition)| resource_service_id(resource, &definition.resource))
     }
 
-    /// Makes the replicas of all things lag, wherever they run.
+    /// Makes the replicas of all services lag, wherever they run.
     pub fn lag_replicas(&mut self, duration_ms: u64, sync_check_hangs: bool) {
-        let (host_count, until) = (self.hosts.len(), self.now + duration_ms);
+        let host_count = self.hosts.len();
+        let until = self.now + duration_ms;
         for database in self.databases.0.values_mut() {
-            for host in (0..host_count).filter(|host| database.last_writer != Some(*host)).collect::<Vec<_>>() {
+            for host in 0..host_count {
+                if database.last_writer == Some(host) {
+                    continue;
+                }
                 let replica = database.replica(host);
-                (replica.lags_until, replica.sync_check_hangs) = (until, sync_check_hangs);
+                replica.lags_until = until;
+                replica.sync_check_hangs = sync_check_hangs;
             }
         }
     }
 
-    /// The hosts that took the last write of each thing.
+    /// The hosts that took the last write of each service.
     pub fn last_writers(&self) -> Vec<usize> {
         self.databases.0.values().filter_map(|database| database.last_writer).collect()
     }
 
-    /// Checks that only a current replica is promoted, and that `rejoin` drops no writes behind an operator's back.
+    /// Checks that only a current replica is promoted, and that `rejoin` drops only writes that an operator gave up.
     pub fn check_replica_data(&mut self, host: usize, request: &AgentRequest) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let own_claim = self.newest_state().claim_on(&request.instance.resource, &self.hosts[host].name);
@@ -201,9 +204,9 @@ impl Sim {
             || self.hosts.iter().any(|other| other.falsely_fenced_boot.is_some())
             || self.hosts[host].is_exempt()
         {
-            // From now on its data is what counts.
-            if let Some(database) =
-                self.databases.0.get_mut(&service_id).filter(|_| request.kind == ActionKind::Promote)
+            // Nothing is promised in these cases, so the data of a promoted replica counts as current from now on.
+            if request.kind == ActionKind::Promote
+                && let Some(database) = self.databases.0.get_mut(&service_id)
             {
                 database.replica(host).is_stale = false;
             }
@@ -232,7 +235,8 @@ impl Sim {
         let (Command::AcceptLoss { resource, node, .. } | Command::AllowRejoin { resource, node, .. }) = command else {
             return;
         };
-        let (Some(service_id), host) = (self.target_service_id(resource), self.host_index(node)) else { return };
+        let Some(service_id) = self.target_service_id(resource) else { return };
+        let host = self.host_index(node);
         let database = self.database(&service_id);
         database.replica(host).is_protected = false;
         if matches!(command, Command::AcceptLoss { .. }) {
@@ -246,15 +250,19 @@ impl Sim {
     /// An operator accepts the loss for each resource that no online node could be promoted for.
     pub fn accept_losses(&mut self) {
         let state = self.newest_state().clone();
-        let Some(spec) = state.spec().filter(|_| state.feature_level >= STRICT_LEVEL) else { return };
+        let Some(spec) = state.spec() else { return };
+        if state.feature_level < STRICT_LEVEL {
+            return;
+        }
         for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {
             let eligible = spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
             let online: Vec<_> = eligible.filter(|node| state.is_online(node)).collect();
-            if let Some(node) = online
-                .first()
-                .filter(|_| online.iter().all(|candidate| state.behind_reason(spec, resource, candidate).is_some()))
+            if let Some(node) = online.first()
+                && online.iter().all(|candidate| state.behind_reason(spec, resource, candidate).is_some())
             {
-                let (resource, node, by) = (resource.clone(), (*node).clone(), "ann".into());
+                let resource = resource.clone();
+                let node = (*node).clone();
+                let by = "ann".into();
                 _ = self.submit_as_operator(vec![Command::AcceptLoss { resource, node, by, reason: String::new() }]);
             }
         }

@@ -1,4 +1,4 @@
-//! The watchdogs of the simulated machines, and the rounds in which a leader acknowledges heartbeats (`links`). These
+//! The watchdogs of the simulated machines, and the rounds in which a leader acknowledges heartbeats (`network`). These
 //! acknowledgements allow a node to keep its watchdog from firing.
 //!
 //! A watchdog is hardware, so it fires even while its machine is suspended. It fires when nobody has petted it for its
@@ -34,15 +34,18 @@ impl Sim {
     /// Pets the watchdog until the time `until`.
     pub fn pet_watchdog(&mut self, host: usize, until: Duration) {
         self.last_serial += 1;
-        let (pet_serial, boot) = (self.last_serial, self.hosts[host].boot_count);
-        let (now, until) = (self.now, self.hosts[host].true_time(until));
+        let pet_serial = self.last_serial;
+        let boot = self.hosts[host].boot_count;
+        let now = self.now;
+        let until = self.hosts[host].true_time(until);
         let Some(watchdog) = &mut self.hosts[host].watchdog else { return };
         if watchdog.petted_until.max(until) <= now {
             // Both the old and the new time are over, so nobody pets the watchdog now, and it fires as planned.
             return;
         }
         let until = until.max(now);
-        (watchdog.petted_until, watchdog.pet_serial) = (until, pet_serial);
+        watchdog.petted_until = until;
+        watchdog.pet_serial = pet_serial;
         let timeout = watchdog.timeout.as_millis() as u64;
         let fires_at = until + self.rng.range(timeout, 2 * timeout);
         self.enqueue(fires_at - self.now, SimEvent::WatchdogFires { host, boot, pet_serial });
@@ -63,8 +66,10 @@ impl Sim {
 
     /// On a leader with a majority: the confirmation that it leads, with the newest heartbeats that it has heard.
     pub fn leadership_confirmation(&self, host: usize) -> Option<Event> {
-        let is_leader = self.log.leader == Some(host) && self.has_majority(host);
-        let daemon = self.hosts[host].daemon.as_ref().filter(|_| is_leader)?;
+        if self.log.leader != Some(host) || !self.has_majority(host) {
+            return None;
+        }
+        let daemon = self.hosts[host].daemon.as_ref()?;
         let started_at = self.hosts[host].monotonic_clock(self.now);
         Some(Event::LeadershipConfirmed {
             term: self.log.term,
