@@ -1,0 +1,276 @@
+//! One node checks the fencing devices of the others.
+
+use super::*;
+use crate::{ContactSnapshot, Effect, Event, Node, PeerContact, ReconcilerConfig};
+use hafen_state::testing::{TestCluster, incarnation};
+use hafen_state::{JoinInfo, State, Target, UnusableDevice};
+use std::sync::Arc;
+
+const START: Duration = Duration::from_secs(1_000);
+
+/// Two nodes and their fencing devices, which are checked every minute.
+fn two_node_state(change: impl FnOnce(&mut TestCluster)) -> State {
+    let mut world = TestCluster::new(&["n1", "n2"]);
+    world.spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(60));
+    change(&mut world);
+    state_with_target(&world)
+}
+
+fn state_with_target(world: &TestCluster) -> State {
+    let mut state = world.state.clone();
+    state.specs.insert(Default::default(), Arc::new(world.spec.clone()));
+    let revision = hafen_model::Revision::new("a".repeat(40));
+    let (accepted_at, by) = (state.index, "ann".to_owned());
+    state.target = Some(Target { revision, spec: Default::default(), accepted_at, accepted_ms: 0, by });
+    state
+}
+
+fn node(state: State) -> Node {
+    let facts = JoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
+    let mut node =
+        Node::new(ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 }, START);
+    node.step(START, 0, Event::Committed(Arc::new(state)));
+    node
+}
+
+fn started_checks(effects: &[Effect]) -> Vec<(DeviceId, NodeId)> {
+    let checks = effects.iter().filter_map(|effect| match effect {
+        Effect::CheckDevice { name, target, .. } => Some((name.clone(), target.clone())),
+        _ => None,
+    });
+    checks.collect()
+}
+
+fn reported_errors(effects: &[Effect]) -> Vec<Option<String>> {
+    let commands = effects.iter().filter_map(|effect| match effect {
+        Effect::Propose { commands, .. } => Some(commands),
+        _ => None,
+    });
+    let errors = commands.flatten().filter_map(|command| match command {
+        Command::DeviceChecked { error, .. } => Some(error.clone()),
+        _ => None,
+    });
+    errors.collect()
+}
+
+fn check_finished(reading: PowerReading) -> Event {
+    Event::DeviceChecked { device: "pdu-n2".into(), reading }
+}
+
+const MINUTE: Duration = Duration::from_secs(61);
+
+#[test]
+fn node_checks_devices_of_other_nodes_on_schedule() {
+    let mut node = node(two_node_state(|_| {}));
+    assert!(node.next_wake().is_some_and(|at| at > START && at <= START + MINUTE), "{:?}", node.next_wake());
+    let first = started_checks(&node.step(START + MINUTE, 0, Event::Tick));
+    assert_eq!(first, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
+    assert!(started_checks(&node.step(START + MINUTE * 3, 0, Event::Tick)).is_empty(), "one at a time");
+    assert!(
+        reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(PowerReading::On))).is_empty(),
+        "as before: nothing is written"
+    );
+    assert_eq!(node.checked()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
+    assert!(started_checks(&node.step(START + MINUTE * 3 + Duration::from_secs(59), 0, Event::Tick)).is_empty());
+    assert_eq!(started_checks(&node.step(START + MINUTE * 4, 0, Event::Tick)).len(), 1);
+}
+
+#[test]
+fn operator_request_checks_every_target_of_a_device_at_once() {
+    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+    world.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
+    let mut node = node(state_with_target(&world));
+    let only_n3 = node.step(START, 5, Event::CheckDevicesNow { node: Some("n3".into()) });
+    assert_eq!(started_checks(&only_n3), [("pdu-n2".into(), "n3".into())], "before its time");
+    assert!(
+        started_checks(&node.step(START, 6, Event::CheckDevicesNow { node: None })).is_empty(),
+        "one session at a time"
+    );
+    assert_eq!(
+        started_checks(&node.step(START, 7, check_finished(PowerReading::Failed("wrong password".into())))),
+        [("pdu-n2".into(), "n2".into())]
+    );
+    assert_eq!(
+        started_checks(&node.step(START, 8, check_finished(PowerReading::On))),
+        [("pdu-n2".into(), "n3".into())],
+        "the first began earlier"
+    );
+    node.step(START, 9, check_finished(PowerReading::On));
+    let answers: Vec<(u64, DeviceVerdict)> =
+        node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
+    assert_eq!(answers, [(7, DeviceVerdict::Usable), (8, DeviceVerdict::Usable)]);
+    assert!(started_checks(&node.step(START, 10, Event::Tick)).is_empty(), "that was all");
+}
+
+#[test]
+fn only_changed_verdicts_are_proposed() {
+    let bad = UnusableDevice { since_ms: 1, reason: "no answer".into() };
+    let failing = two_node_state(|world| {
+        world.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), bad);
+    });
+    let mut healthy_node = node(two_node_state(|_| {}));
+    healthy_node.step(START + MINUTE, 0, Event::Tick);
+    assert_eq!(
+        reported_errors(&healthy_node.step(
+            START + MINUTE,
+            0,
+            check_finished(PowerReading::Failed("no answer".into()))
+        )),
+        [Some("no answer".to_owned())]
+    );
+    let mut failing_node = node(failing);
+    assert!(
+        reported_errors(&failing_node.step(START, 0, Event::Tick)).is_empty(),
+        "not checked again yet: it still counts"
+    );
+    failing_node.step(START + MINUTE, 0, Event::Tick);
+    assert!(
+        reported_errors(&failing_node.step(
+            START + MINUTE,
+            0,
+            check_finished(PowerReading::Failed("other words".into()))
+        ))
+        .is_empty()
+    );
+    failing_node.step(START + MINUTE * 3, 0, Event::Tick);
+    assert_eq!(reported_errors(&failing_node.step(START + MINUTE * 3, 0, check_finished(PowerReading::On))), [None]);
+}
+
+#[test]
+fn bad_verdict_is_withdrawn_when_checks_are_disabled() {
+    let bad = UnusableDevice { since_ms: 1, reason: "no answer".into() };
+    let unchecked = two_node_state(|world| {
+        world.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), bad);
+        world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
+    });
+    let mut node = node(State::default());
+    assert_eq!(reported_errors(&node.step(START, 0, Event::Committed(Arc::new(unchecked)))), [None]);
+}
+
+#[test]
+fn device_is_not_checked_during_a_fencing_attempt() {
+    let mut fencing_state = two_node_state(|world| {
+        let attempt = world.add_fence_attempt("n2", 0, "n1");
+        attempt.devices = vec!["pdu-n2".into()];
+    });
+    fencing_state.attempts.values_mut().for_each(|attempt| attempt.executor.counter = 9);
+    let mut node = node(fencing_state.clone());
+    assert!(started_checks(&node.step(START + MINUTE, 0, Event::Tick)).is_empty());
+    fencing_state.attempts.clear();
+    fencing_state.index.0 += 1;
+    assert_eq!(started_checks(&node.step(START + MINUTE, 0, Event::Committed(Arc::new(fencing_state)))).len(), 1);
+}
+
+fn contacts_event(sent: u64, echoed: u64) -> Event {
+    let contact = PeerContact {
+        boot: incarnation("n2").boot,
+        age: Duration::ZERO,
+        echoed_seq: Some(echoed),
+        other_boots: BTreeMap::new(),
+        reports: BTreeMap::new(),
+    };
+    Event::Contacts(ContactSnapshot { last_sent_seq: sent, peers: BTreeMap::from([("n2".into(), contact)]) })
+}
+
+fn proposed_verdicts(effects: &[Effect]) -> Vec<DeviceVerdict> {
+    let commands = effects.iter().filter_map(|effect| match effect {
+        Effect::Propose { commands, .. } => Some(commands),
+        _ => None,
+    });
+    let verdicts = commands.flatten().filter_map(|command| match command {
+        Command::JudgeDevice { verdict, .. } => Some(verdict.clone()),
+        _ => None,
+    });
+    verdicts.collect()
+}
+
+#[test]
+fn device_that_reads_off_for_a_live_node_is_distrusted() {
+    let mut node = node(two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL));
+    node.step(START, 0, contacts_event(100, 100));
+    assert_eq!(
+        started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Tick)).len(),
+        1,
+        "soon, before it is needed"
+    );
+    let at = START + MAX_FIRST_CHECK_DELAY;
+    let reads_off_event = || check_finished(PowerReading::Off);
+    assert!(proposed_verdicts(&node.step(at, 0, reads_off_event())).is_empty(), "it may have gone off a moment ago");
+    assert!(
+        proposed_verdicts(&node.step(at, 0, contacts_event(105, 105))).is_empty(),
+        "sent before the reading, perhaps"
+    );
+    let verdicts = proposed_verdicts(&node.step(at + Duration::from_secs(1), 0, contacts_event(112, 111)));
+    let [DeviceVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
+    assert!(reason.contains("it reads off, but n2 is running"), "{reason}");
+}
+
+#[test]
+fn distrusted_device_stays_distrusted_until_it_reads_on() {
+    let mut cluster_state = two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL);
+    let mut node = node(cluster_state.clone());
+    let mut at = START + MAX_FIRST_CHECK_DELAY;
+    node.step(START, 0, contacts_event(100, 100));
+    node.step(at, 0, Event::Tick);
+    node.step(at, 0, check_finished(PowerReading::Off));
+    at += Duration::from_secs(1);
+    let verdicts = proposed_verdicts(&node.step(at, 0, contacts_event(200, 200)));
+    let [DeviceVerdict::Distrusted(reason)] = &verdicts[..] else { panic!("{verdicts:?}") };
+    cluster_state.distrusted_devices.entry("n1".into()).or_default().insert("pdu-n2".into(), reason.clone());
+    cluster_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
+    cluster_state.index.0 += 1;
+    node.step(at, 0, Event::Committed(Arc::new(cluster_state)));
+    let effects = node.step(at + MINUTE, 0, Event::Tick);
+    assert_eq!(started_checks(&effects).len(), 1);
+    let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
+    node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
+    assert_eq!(verdict(&node), Some(DeviceVerdict::Distrusted(reason.clone())));
+    node.step(at + MINUTE * 3, 0, Event::Tick);
+    node.step(at + MINUTE * 3, 0, check_finished(PowerReading::On));
+    assert_eq!(verdict(&node), Some(DeviceVerdict::Usable), "it reads on");
+}
+
+#[test]
+fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
+    let healthy_state = two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL);
+    let mut node = node(healthy_state.clone());
+    node.step(START, 0, contacts_event(100, 100));
+    node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Tick);
+    node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished(PowerReading::Off));
+    let mut suspect_state = healthy_state;
+    suspect_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
+    suspect_state.index.0 += 1;
+    let effects = node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Committed(Arc::new(suspect_state)));
+    assert!(proposed_verdicts(&effects).is_empty());
+    assert!(proposed_verdicts(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, contacts_event(300, 300))).is_empty());
+}
+
+#[test]
+fn every_target_of_a_device_is_checked() {
+    let mut world = TestCluster::new(&["n1", "n2", "n3"]);
+    world.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
+    let mut node = node(state_with_target(&world));
+    let mut at = START;
+    let mut targets = Vec::new();
+    for _ in 0..2 {
+        at += MAX_FIRST_CHECK_DELAY;
+        targets.extend(started_checks(&node.step(at, 0, Event::Tick)).into_iter().map(|(_, target)| target));
+        node.step(at, 0, check_finished(PowerReading::On));
+    }
+    assert_eq!(targets, ["n2".into(), "n3".into()]);
+}
+
+#[test]
+fn device_with_unsafe_stored_parameters_is_distrusted() {
+    let unsafe_state = two_node_state(|world| {
+        world.state.feature_level = SECTIONS_LEVEL;
+        let device = world.spec.devices.get_mut("pdu-n2").unwrap();
+        device.params.insert("missing_as_off".into(), "1".into());
+    });
+    let mut node = node(State::default());
+    let verdicts = proposed_verdicts(&node.step(START, 0, Event::Committed(Arc::new(unsafe_state))));
+    assert!(
+        matches!(&verdicts[..], [DeviceVerdict::Distrusted(reason)] if reason.contains("missing_as_off")),
+        "{verdicts:?}"
+    );
+}
