@@ -5,11 +5,11 @@ use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the heartbeats say at one moment. The daemon takes this reading.
+/// What the heartbeats say at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContactSnapshot {
     /// The number of the last heartbeat that this node sent. A peer that echoes a later one was alive after this
-    /// reading.
+    /// snapshot.
     pub last_sent_seq: u64,
     pub peers: BTreeMap<NodeId, PeerContact>,
 }
@@ -35,8 +35,8 @@ pub struct PeerContact {
 /// it is read another heartbeat later, and a datagram may be lost.
 const MAX_NORMAL_SILENT_BEATS: u32 = 4;
 
-/// The heartbeat with this distance from the last one in a reading was certainly sent after the present moment.
-/// Readings are taken four times a second, and a node sends ten heartbeats a second.
+/// The heartbeat with this distance from the last one in a snapshot was certainly sent after the present moment.
+/// Snapshots are taken four times a second, and a node sends ten heartbeats a second.
 const FUTURE_SEQ_OFFSET: u64 = 10;
 
 impl ContactSnapshot {
@@ -52,7 +52,7 @@ impl ContactSnapshot {
     }
 
     /// Whether no node's silence is growing towards `suspect_after`. Every node was heard recently, or has been silent
-    /// for so long that the decision about it was made. Then a reading now and then is enough.
+    /// for so long that the decision about it was made. Then an occasional snapshot is enough.
     pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
             // One missing heartbeat counts, because the early power check follows the third.

@@ -64,7 +64,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest time between two readings of the heartbeats that a node receives. If the pause is longer, the node
+/// The longest time between two snapshots of the heartbeats that a node receives. If the pause is longer, the node
 /// assumes that its own daemon stalled.
 pub const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 

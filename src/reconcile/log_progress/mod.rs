@@ -45,7 +45,7 @@ const MAJORITY_ACK_TIMEOUT: Duration = Duration::from_secs(2);
 /// the command is no longer wanted.
 const PROPOSAL_RETRY_WINDOW: Duration = Duration::from_secs(12);
 
-/// What the heartbeats say about the log at one moment. The daemon takes this reading.
+/// What the heartbeats say about the log at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProgressSnapshot {
     pub peers: BTreeMap<NodeId, PeerProgress>,
@@ -59,7 +59,7 @@ pub struct PeerProgress {
     pub boot: BootId,
     /// How long ago the heartbeat arrived.
     pub age: Duration,
-    /// The values at the time of this reading. None: the peer's daemon has not begun to follow the log.
+    /// The values at the time of this snapshot. None: the peer's daemon has not begun to follow the log.
     pub progress: Option<ReportedLogProgress>,
 }
 
