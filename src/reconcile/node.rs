@@ -421,7 +421,7 @@ impl Node {
     }
 
     /// Whether the cluster has proven this boot off.
-    pub fn is_burnt(&self) -> bool {
+    pub fn is_boot_fenced(&self) -> bool {
         self.cx.is_boot_fenced()
     }
 
@@ -431,17 +431,17 @@ impl Node {
     }
 
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes.
-    pub fn is_unled(&self) -> bool {
+    pub fn is_leaderless(&self) -> bool {
         self.log_progress.is_leaderless(&self.cx)
     }
 
     /// Since when the state of this node may be stale, because it has no quorum or no leader.
-    pub fn untold_since(&self) -> Option<Duration> {
+    pub fn log_silent_since(&self) -> Option<Duration> {
         self.log_progress.stale_since(&self.cx)
     }
 
     /// What this node reports about itself in its heartbeats. None until all members can read it.
-    pub fn own_pace(&self) -> Option<LocalLogProgress> {
+    pub fn own_log_progress(&self) -> Option<LocalLogProgress> {
         self.log_progress.own_progress(&self.cx)
     }
 
@@ -451,7 +451,7 @@ impl Node {
     }
 
     /// Messages about clocks that are far from the others.
-    pub fn clocks_off(&self) -> Vec<String> {
+    pub fn clock_skew_messages(&self) -> Vec<String> {
         self.log_progress.clock_skews(&self.cx).iter().map(ToString::to_string).collect()
     }
 
@@ -461,7 +461,7 @@ impl Node {
     }
 
     /// The results of this node's last checks of fencing devices. Empty until the first one has ended.
-    pub fn checked(&self) -> BTreeMap<DeviceId, DeviceCheckResult> {
+    pub fn device_check_results(&self) -> BTreeMap<DeviceId, DeviceCheckResult> {
         self.device_checks.last_results()
     }
 
@@ -471,12 +471,12 @@ impl Node {
     }
 
     /// The number of device checks that have ended. If it has changed, [`Node::checked`] has too.
-    pub fn checks_ended(&self) -> u64 {
+    pub fn finished_device_checks(&self) -> u64 {
         self.device_checks.finished_count()
     }
 
     /// Messages about problems that an operator must know and that are not in the agreed state.
-    pub fn troubles(&self) -> Vec<String> {
+    pub fn problem_messages(&self) -> Vec<String> {
         self.problems().iter().map(ToString::to_string).collect()
     }
 

@@ -8,7 +8,7 @@ use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_net::HeartbeatService;
 use hafen_reconcile::PowerReading;
-use hafen_reconcile::{Effect, Event};
+use hafen_reconcile::{Effect, Event, WatchdogError};
 use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
 use std::path::Path;
@@ -135,7 +135,7 @@ impl EffectExecutor {
                     if let Ok(facts) = &result {
                         tracing::info!(identity = facts.identity, timeout = ?facts.timeout, "the watchdog is armed");
                     }
-                    let _ = events.send(Event::WatchdogArmed(result.map_err(|error| error.to_string())));
+                    let _ = events.send(Event::WatchdogArmed(result.map_err(|error| WatchdogError(error.to_string()))));
                 });
             }
             Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
@@ -143,7 +143,7 @@ impl EffectExecutor {
                 let events = self.events.clone();
                 self.watchdog.release(move |failure| {
                     if let Some(error) = failure {
-                        let _ = events.send(Event::WatchdogArmed(Err(error)));
+                        let _ = events.send(Event::WatchdogArmed(Err(WatchdogError(error))));
                     }
                 });
             }

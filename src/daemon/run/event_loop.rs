@@ -43,7 +43,7 @@ pub(crate) struct CoreStatus {
     /// The phases of local instances that could not be committed yet.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
     pub graph: Arc<Graph>,
-    /// Problems that are not in the agreed state: see [`Node::troubles`].
+    /// Problems that are not in the agreed state: see [`Node::problem_messages`].
     pub problems: Vec<String>,
     /// The results of this node's last checks of fencing devices.
     pub device_checks: Arc<BTreeMap<DeviceId, DeviceCheckResult>>,
@@ -110,7 +110,7 @@ pub(crate) async fn run(
     let mut is_quiet = false;
     let mut was_fenced = false;
     let mut target = None;
-    let mut checks_ended = 0;
+    let mut finished_device_checks = 0;
     let mut lease_start = None;
     let mut log_progress = None;
     let mut agreed_time = (log.state().now_ms, clock::time_since_boot());
@@ -188,7 +188,7 @@ pub(crate) async fn run(
         if elapsed > SLOW_STEP_THRESHOLD {
             tracing::info!(ms = elapsed.as_millis(), events = count, effects = effects.len(), "a slow decision");
         }
-        let own_progress = node.own_pace();
+        let own_progress = node.own_log_progress();
         if log_progress != own_progress {
             log_progress = own_progress;
             inputs.heartbeats.set_log_progress(own_progress);
@@ -199,18 +199,18 @@ pub(crate) async fn run(
             }
             executor.execute(effect);
         }
-        let is_fenced = node.is_burnt();
+        let is_fenced = node.is_boot_fenced();
         if is_fenced != was_fenced {
             was_fenced = is_fenced;
             // A fenced boot may not decide anything, so it must not become leader.
             log.allow_elections(if is_fenced { Candidacy::Forbidden } else { Candidacy::Allowed });
         }
-        let has_new_checks = checks_ended != node.checks_ended();
-        checks_ended = node.checks_ended();
+        let has_new_checks = finished_device_checks != node.finished_device_checks();
+        finished_device_checks = node.finished_device_checks();
         let mut status = read_status(&node, &core_status.borrow(), agreed_time);
         log_new_problems(&core_status.borrow(), &status);
         if has_commit || has_new_checks || status.differs_from(&core_status.borrow()) {
-            status.device_checks = Arc::new(node.checked());
+            status.device_checks = Arc::new(node.device_check_results());
             status.device_answers = Arc::new(node.device_answers());
             status.graph = Arc::new(node.graph().clone());
             core_status.send_replace(status);
@@ -227,12 +227,12 @@ fn contacts_event(heartbeats: &HeartbeatService) -> Event {
 fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration)) -> CoreStatus {
     CoreStatus {
         is_isolated: node.is_isolated(),
-        is_leaderless: node.is_unled(),
-        log_silent_since: node.untold_since(),
+        is_leaderless: node.is_leaderless(),
+        log_silent_since: node.log_silent_since(),
         uncommitted: node.uncommitted(),
-        problems: node.troubles(),
+        problems: node.problem_messages(),
         lagging_nodes: keep_first_estimates(&previous.lagging_nodes, node.laggards()),
-        clock_warnings: node.clocks_off(),
+        clock_warnings: node.clock_skew_messages(),
         agreed_time,
         graph: Arc::clone(&previous.graph),
         device_checks: Arc::clone(&previous.device_checks),

@@ -197,7 +197,7 @@ impl Spec {
     }
 
     /// Why this version plans for a resource, but never runs it. None: it can run.
-    pub fn unrun(&self, name: &ResourceId, resource: &Resource) -> Option<String> {
+    pub fn unsupported_reason(&self, name: &ResourceId, resource: &Resource) -> Option<String> {
         if let Some((bundle, _)) = self.bundle_of(name) {
             return Some(format!("what belongs to a Bundle ({bundle})"));
         }

@@ -112,7 +112,7 @@ impl ThreeNodeCluster {
         };
         let peer_progress = |node: usize| {
             let elapsed_ms = |since: Option<Duration>| since.map_or(0, |since| (self.now() - since).as_millis() as u32);
-            let progress = self.nodes[node].own_pace().map(|own| ReportedLogProgress {
+            let progress = self.nodes[node].own_log_progress().map(|own| ReportedLogProgress {
                 applied: own.applied_index,
                 leaderless_ms: elapsed_ms(own.leaderless_since),
                 proposals_stalled_ms: elapsed_ms(own.proposals_stalled_since),
@@ -255,10 +255,10 @@ fn nobody_is_suspected_while_no_majority_follows_a_leader() {
     cluster.advance(1);
     (cluster.tcp, cluster.leader, cluster.deposed_leader) = ([TcpCondition::Cut; 3], None, Some((0, cluster.now_ms)));
     cluster.advance(120);
-    assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_unled()));
+    assert!(cluster.nodes.iter().all(|node| !node.is_isolated() && node.is_leaderless()));
     for node in &cluster.nodes {
         let message = "most voters are heard, but none of them leads: is TCP port 7443 open between them?";
-        assert_eq!(node.troubles(), [message]);
+        assert_eq!(node.problem_messages(), [message]);
     }
     (cluster.tcp, cluster.deposed_leader) = ([TcpCondition::Open; 3], None);
     cluster.elect(2);
@@ -330,11 +330,11 @@ fn every_node_reports_the_skewed_clock() {
     cluster.advance(1);
     for node in &cluster.nodes {
         let message = format!("the clock of n3 is 30 days behind those of the others; {TIMEDATECTL_HINT}");
-        assert_eq!(node.clocks_off(), [message]);
+        assert_eq!(node.clock_skew_messages(), [message]);
     }
     cluster.clock_offsets_ms = [0, 59_000, 0];
     cluster.advance(1);
-    assert_eq!(cluster.nodes[0].clocks_off(), [] as [String; 0]);
+    assert_eq!(cluster.nodes[0].clock_skew_messages(), [] as [String; 0]);
 }
 
 #[test]

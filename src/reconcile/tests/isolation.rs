@@ -170,7 +170,7 @@ fn node_reports_uncommitted_stops() {
     fixture.commit_quorum_loss_stop();
     assert_eq!(uncommitted_status(&fixture), None);
     fixture.lose_quorum();
-    assert!(fixture.node.untold_since().is_some());
+    assert!(fixture.node.log_silent_since().is_some());
     fixture.finish_op(ActionKind::Monitor, 0);
     assert_eq!(uncommitted_status(&fixture), Some(UncommittedPhase::Stopping));
     fixture.finish_op(ActionKind::Stop, 0);

@@ -427,7 +427,7 @@ fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     log.withdraw_watchdog_report("n2");
     driver.step(10, Event::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
-    let problems = driver.node.troubles();
+    let problems = driver.node.problem_messages();
     assert!(problems[0].contains("2 x 30s watchdog time-out"), "{problems:?}");
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none(), "it runs on, as a node that nobody can prove off");
@@ -644,5 +644,5 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     driver.step(200, Event::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     driver.step(300, Event::WatchdogArmed(Err(WatchdogError("it cannot be stopped".into()))));
-    assert!(driver.node.troubles()[0].contains("it cannot be stopped"));
+    assert!(driver.node.problem_messages()[0].contains("it cannot be stopped"));
 }

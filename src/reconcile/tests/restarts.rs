@@ -374,7 +374,7 @@ fn two_live_machines_with_one_identity_are_reported() {
         0,
         Event::Contacts(ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }),
     );
-    assert_eq!(leader.troubles(), ["two machines have the identity of n2: boots b2 and b are heard"]);
+    assert_eq!(leader.problem_messages(), ["two machines have the identity of n2: boots b2 and b are heard"]);
 }
 
 #[test]
@@ -386,9 +386,9 @@ fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),
     };
     node.step(START, 0, answer(1));
-    assert!(node.troubles().is_empty(), "a fast reboot meets its own echo");
+    assert!(node.problem_messages().is_empty(), "a fast reboot meets its own echo");
     node.step(START + Duration::from_secs(11), 0, Event::Tick);
-    let problems = node.troubles();
+    let problems = node.problem_messages();
     assert!(problems[0].contains("another machine with the identity of n2 is alive (boot b)"), "{problems:?}");
 }
 
@@ -432,7 +432,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
         _ => None,
     };
     assert_eq!(later_effects.iter().filter_map(logged_instance).collect::<Vec<_>>(), ["db"]);
-    let problems = node.troubles();
+    let problems = node.problem_messages();
     assert!(problems[0].contains("reboot n2") && problems[0].contains("not touched: db)"), "{problems:?}");
 }
 

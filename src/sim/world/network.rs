@@ -83,7 +83,7 @@ impl Sim {
             let name = self.hosts[from].name.clone();
             let wall = self.wall_clock_ms(from);
             let Some(daemon) = &mut self.hosts[from].daemon else { continue };
-            daemon.table.set_log_progress(daemon.node.own_pace());
+            daemon.table.set_log_progress(daemon.node.own_log_progress());
             let beat = Heartbeat {
                 from: name,
                 incarnation: daemon.incarnation.clone(),

@@ -112,7 +112,8 @@ impl State {
 
     /// Refuses resources that this version cannot run, and nodes where nothing may be started.
     pub(super) fn check_runnable(&self, key: &ClaimKey, definition: &InstanceDefinition) -> Result<(), Refusal> {
-        let unsupported_bundle = self.spec().and_then(|spec| spec.unrun(&key.instance.resource, &definition.resource));
+        let unsupported_bundle =
+            self.spec().and_then(|spec| spec.unsupported_reason(&key.instance.resource, &definition.resource));
         if let Some(unsupported_feature) = unsupported_bundle.or_else(|| definition.resource.unsupported_feature()) {
             return Err(Refusal::NotAllowed {
                 reason: format!("{unsupported_feature} can be planned, but this version cannot run it"),

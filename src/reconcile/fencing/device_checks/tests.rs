@@ -70,7 +70,7 @@ fn node_checks_devices_of_other_nodes_on_schedule() {
         reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(PowerReading::On))).is_empty(),
         "as before: nothing is written"
     );
-    assert_eq!(node.checked()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
+    assert_eq!(node.device_check_results()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
     assert!(started_checks(&node.step(START + MINUTE * 3 + Duration::from_secs(59), 0, Event::Tick)).is_empty());
     assert_eq!(started_checks(&node.step(START + MINUTE * 4, 0, Event::Tick)).len(), 1);
 }
