@@ -19,6 +19,7 @@
 //! `pacemaker` plans features that only imported clusters have.
 
 mod explain;
+mod index;
 mod operator_stops;
 mod order;
 mod pacemaker;

@@ -7,7 +7,8 @@
 //! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). A target to which the
 //! cluster returns has passed those before.
 
-use crate::{PredictedKind, assign, predict};
+use crate::explain::predict::PredictedKind;
+use crate::{assign, predict};
 use hafen_model::{ChangeWindow, NodeId, NodeRole, ResourceId, Revision, Spec, TargetRole, WindowsClosed};
 use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, STRICT_LEVEL, State};
 use jiff::{Timestamp, Zoned};

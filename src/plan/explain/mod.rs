@@ -14,14 +14,16 @@ pub mod suggestions;
 pub mod timeline;
 pub mod unplaced;
 
+use super::order;
 use super::place::assign::assign;
-use super::place::evictions::solve_placement;
-use super::place::nodes::{NodeAvailability, UnavailableReason};
-use super::place::placer::Placer;
-use super::place::score::{ScoreSource, visit_score_parts};
-use super::{Verdict, order};
+use crate::Verdict;
+use crate::index::{NodeIdx, ResourceIdx, UnitIdx};
 use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::evictions::solve_placement;
+use crate::place::nodes::{NodeAvailability, UnavailableReason};
 use crate::place::order_edges::order_edges;
+use crate::place::placer::Placer;
+use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{Override, State};
 use serde::{Deserialize, Serialize};
@@ -92,7 +94,7 @@ pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Expl
     let placer = solve_placement(&ctx, &orderings, Some(unit));
     let first_id = ctx.resources[first_member].id;
     let traced_parts = placer.trace.iter().flat_map(|trace| &trace.node_parts);
-    let mut score_parts: Vec<(usize, Score, ScoreSource<'_>)> = Vec::new();
+    let mut score_parts: Vec<(NodeIdx, Score, ScoreSource<'_>)> = Vec::new();
     visit_score_parts(&ctx, first_member, &mut |node, score, source| score_parts.push((node, score, source)));
     score_parts.extend(traced_parts.cloned());
     let mut nodes: BTreeMap<NodeId, NodeExplanation> = BTreeMap::new();
@@ -137,13 +139,13 @@ fn to_contribution(spec: &Spec, resource: &ResourceId, score: Score, source: &Sc
 /// its group.
 fn dependant_contributions(
     placer: &Placer<'_, '_>,
-    unit: usize,
-    first_member: usize,
+    unit: UnitIdx,
+    first_member: ResourceIdx,
     name: Option<&str>,
-    node: usize,
+    node: NodeIdx,
 ) -> Vec<ScoreContribution> {
     let ctx = placer.ctx;
-    let mut dependants: Vec<usize> = match (name, ctx.resources[first_member].group) {
+    let mut dependants: Vec<ResourceIdx> = match (name, ctx.resources[first_member].group) {
         (None, Some(group)) => ctx.members(group),
         _ => {
             let colocations = placer.dependant_edges[unit]
@@ -169,7 +171,7 @@ fn dependant_contributions(
     contributions
 }
 
-fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: usize) -> Vec<PromotionExplanation> {
+fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: UnitIdx) -> Vec<PromotionExplanation> {
     let ctx = placer.ctx;
     let PlacementUnit::Clone(clone) = ctx.units[unit] else { return Vec::new() };
     if ctx.clones[clone].spec.promotable.is_none() {

@@ -8,7 +8,8 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use super::{describe_override, origin_of_source};
+use crate::explain::{describe_override, origin_of_source};
+use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
 use crate::place::nodes::UnavailableReason;
@@ -44,7 +45,7 @@ pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let members = ctx.members(resource);
-    let is_asked = |node: usize| node == node_index;
+    let is_asked = |node: NodeIdx| node == node_index;
     let direct = direct_obstacles(&ctx, &members, is_asked);
     add_indirect_obstacles(&ctx, &members, is_asked, direct).remove(&node_index).unwrap_or_default()
 }
@@ -74,10 +75,10 @@ impl<'a> ObstacleFinder<'a> {
 /// The obstacles of the members themselves, by node.
 fn direct_obstacles(
     ctx: &PlanContext<'_>,
-    members: &[usize],
-    is_asked: impl Fn(usize) -> bool,
-) -> BTreeMap<usize, Vec<PlacementObstacle>> {
-    let mut direct: BTreeMap<usize, Vec<PlacementObstacle>> = BTreeMap::new();
+    members: &[ResourceIdx],
+    is_asked: impl Fn(NodeIdx) -> bool,
+) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
+    let mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     for &member in members {
         visit_score_parts(ctx, member, &mut |node, delta, source| {
             if is_asked(node) && delta.is_never() {
@@ -91,11 +92,11 @@ fn direct_obstacles(
 /// Adds missing capacity and, for nodes that have no other obstacle, the obstacles of colocated resources.
 fn add_indirect_obstacles(
     ctx: &PlanContext<'_>,
-    members: &[usize],
-    is_asked: impl Fn(usize) -> bool,
-    mut direct: BTreeMap<usize, Vec<PlacementObstacle>>,
-) -> BTreeMap<usize, Vec<PlacementObstacle>> {
-    let mut indirect: BTreeMap<usize, Vec<PlacementObstacle>> = BTreeMap::new();
+    members: &[ResourceIdx],
+    is_asked: impl Fn(NodeIdx) -> bool,
+    mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>>,
+) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
+    let mut indirect: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     let orderings = order_edges(ctx);
     for &member in members {
         let placer = solve_placement(ctx, &orderings, Some(ctx.unit_of_resource[member]));
@@ -126,7 +127,7 @@ pub fn can_fail_over(spec: &Spec, state: &State, resource: &ResourceId) -> bool 
 /// Resources that the manifests alone let run on more than one node. Faster than asking for each one.
 pub fn resources_with_failover(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
     let ctx = PlanContext::new(spec, state);
-    let movable = (0..ctx.resources.len()).filter(|resource| has_several_eligible_nodes(&ctx, *resource));
+    let movable = ctx.resources.indexes().filter(|resource| has_several_eligible_nodes(&ctx, *resource));
     movable.map(|resource| ctx.resources[resource].id.clone()).collect()
 }
 
@@ -146,8 +147,8 @@ pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
     }
     let ctx = PlanContext::new(spec, state);
     let mut missing = Vec::new();
-    for resource_index in (0..ctx.resources.len())
-        .filter(|resource_index| !ctx.resources[*resource_index].missing_agent_probes.is_empty())
+    for resource_index in
+        ctx.resources.indexes().filter(|resource_index| !ctx.resources[*resource_index].missing_agent_probes.is_empty())
     {
         let resource_info = &ctx.resources[resource_index];
         if !resource_info.is_managed || resource_info.claims.is_empty() {
@@ -168,20 +169,22 @@ pub fn standby_resources(spec: &Spec, state: &State, node: &NodeId) -> Vec<Resou
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
     let assigned_here: BTreeSet<&ResourceId> = assigned_here.map(|(instance, _)| &instance.resource).collect();
-    let is_standby = |resource: &usize| {
+    let is_standby = |resource: &ResourceIdx| {
         let resource_info = &ctx.resources[*resource];
         let is_here = assigned_here.contains(resource_info.id)
             || resource_info.claims.iter().any(|live_claim| live_claim.node == node_index);
         resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none() && !is_here
     };
-    let standby = (0..ctx.resources.len())
+    let standby = ctx
+        .resources
+        .indexes()
         .filter(is_standby)
         .filter(|resource| !banned_nodes(&ctx, *resource).contains(&node_index));
     standby.map(|resource| ctx.resources[resource].id.clone()).collect()
 }
 
 /// The nodes that may not run a resource, whether its agent is there or not. A group runs as a whole.
-fn banned_nodes(ctx: &PlanContext<'_>, resource: usize) -> BTreeSet<usize> {
+fn banned_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BTreeSet<NodeIdx> {
     let members = ctx.resources[resource].group.map_or_else(|| vec![resource], |group| ctx.members(group));
     let mut banned = BTreeSet::new();
     for member in members {
@@ -196,8 +199,8 @@ fn banned_nodes(ctx: &PlanContext<'_>, resource: usize) -> BTreeSet<usize> {
 
 fn to_obstacle(
     ctx: &PlanContext<'_>,
-    member: usize,
-    node: usize,
+    member: ResourceIdx,
+    node: NodeIdx,
     source: &ScoreSource<'_>,
     cause: ObstacleCause,
 ) -> PlacementObstacle {

@@ -8,9 +8,11 @@
 //! promotion scores that agents set only once they run.
 
 use super::file_reports;
-use super::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
-use crate::order::graph::{Step, StepKind};
-use crate::{FenceDecision, Graph, assign, order_without_notices};
+use crate::assign;
+use crate::explain::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
+use crate::order::graph::{Graph, Step, StepKind};
+use crate::order::order_without_notices;
+use crate::place::fencing::FenceDecision;
 use hafen_model::compat::RELEASED_PROBE_TEXT;
 use hafen_model::{
     ActionKind, CloneSpec, Epoch, InstanceDefinition, InstanceId, MonitorResult, NodeId, Reason, ResourceId, Role, Spec,

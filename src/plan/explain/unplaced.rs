@@ -1,6 +1,7 @@
 //! Lists the instances that are wanted and have no node, and the resources that are promoted nowhere.
 
-use crate::{Assignment, Verdict};
+use crate::Verdict;
+use crate::place::assign::Assignment;
 use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
 use hafen_state::{Claim, Membership, Phase, State};
 use std::collections::BTreeMap;

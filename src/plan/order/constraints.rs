@@ -6,10 +6,11 @@
 //! The steps of a link's `then` are sorted by the key that pairs them with steps of `first`, so that each step of
 //! `first` finds its partners quickly.
 
-use super::intents::{ClaimDisposition, PredecessorIndex};
-use super::soft_edges::SoftEdge;
 use crate::Verdict;
-use crate::order::graph::{EdgeStrength, StepIdx, StepKind};
+use crate::index::{Idx, InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
+use crate::order::graph::{EdgeStrength, StepKind};
+use crate::order::intents::{ClaimDisposition, PredecessorIndex};
+use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::place::context::LiveClaim;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
@@ -40,11 +41,11 @@ impl StepGraphBuilder<'_, '_> {
         let start_strength =
             if ordering.is_requirement() && has_alternatives { EdgeStrength::OrderOnly } else { edge_strength };
         let intents = self.intents;
-        let pairing_key = |instance: usize, node: usize| match ordering.pairing {
+        let pairing_key = |instance: InstanceIdx, node: NodeIdx| match ordering.pairing {
             InstancePairing::SameInstance => {
                 intents.instances[instance].id.number.map_or(0, |number| number as usize + 1)
             }
-            InstancePairing::SameNode => node,
+            InstancePairing::SameNode => node.index(),
             InstancePairing::All => 0,
         };
         if propagates_restart {
@@ -81,7 +82,7 @@ impl StepGraphBuilder<'_, '_> {
     /// Whether a step migrates an instance away from a resource that it runs on top of. That resource must stay until
     /// the instance has arrived elsewhere. If it is a clone, only its copy on the instance's node counts.
     fn migrates_away_from(&self, ordering: &OrderEdge, first: &InstanceStep, then: &InstanceStep) -> bool {
-        let has_claim_on = |node: usize| {
+        let has_claim_on = |node: NodeIdx| {
             self.intents.instances[then.instance].claims.iter().any(|(live_claim, _)| live_claim.node == node)
         };
         let is_migration = matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom);
@@ -107,7 +108,7 @@ impl StepGraphBuilder<'_, '_> {
     pub(super) fn block_stops_of_required(
         &mut self,
         ordering: &OrderEdge,
-        pairing_key: impl Fn(usize, usize) -> usize,
+        pairing_key: impl Fn(InstanceIdx, NodeIdx) -> usize,
     ) {
         let intents = self.intents;
         let mut stuck_reasons: BTreeMap<usize, &Reason> = BTreeMap::new();
@@ -206,10 +207,10 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Whether enough of these instances run already; if not, the steps that will bring up enough of them.
-    pub(super) fn requirement_status(&self, ordering: &OrderEdge, predecessors: &[usize]) -> RequirementStatus {
+    pub(super) fn requirement_status(&self, ordering: &OrderEdge, predecessors: &[InstanceIdx]) -> RequirementStatus {
         let min_instances = ordering.min_instances.unwrap_or(1) as usize;
         let stays_up =
-            |first: &&usize| self.intents.instances[**first].stays_up(self.ctx, ordering.waits_for_promotion());
+            |first: &&InstanceIdx| self.intents.instances[**first].stays_up(self.ctx, ordering.waits_for_promotion());
         let up_count = predecessors.iter().filter(stays_up).count();
         let mut steps: Vec<StepIdx> =
             predecessors.iter().filter_map(|first| self.step_bringing_up(ordering, *first)).collect();
@@ -219,7 +220,7 @@ impl StepGraphBuilder<'_, '_> {
         RequirementStatus { is_satisfied: up_count >= min_instances, pending_steps: steps }
     }
 
-    pub(super) fn step_bringing_up(&self, ordering: &OrderEdge, first: usize) -> Option<StepIdx> {
+    pub(super) fn step_bringing_up(&self, ordering: &OrderEdge, first: InstanceIdx) -> Option<StepIdx> {
         let (node, _) = self.intents.instances[first].assigned?;
         let kind = step_kind_of(ordering.first_action);
         let mut steps = self.steps_by_instance[first].iter().map(|steps| &self.instance_steps[*steps]);
@@ -228,7 +229,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// `ordered: true`: copies start one after the other and stop in reverse.
     pub(super) fn add_ordered_clone_edges(&mut self) {
-        for (resource, resource_info) in self.ctx.resources.iter().enumerate() {
+        for (resource, resource_info) in self.ctx.resources.iter_enumerated() {
             if !resource_info.clone.is_some_and(|clone| self.ctx.clones[clone].spec.ordered) {
                 continue;
             }
@@ -250,8 +251,9 @@ impl StepGraphBuilder<'_, '_> {
     /// Keeps the steps of two serialised resources from running at the same time. A step that already runs goes first,
     /// else the one that the constraint names first. An existing order is kept.
     pub(super) fn collect_serialize_edges(&self, ordering: &OrderEdge, soft_edges: &mut Vec<SoftEdge>) {
-        let vertices_of =
-            |resource: usize| self.steps_by_resource[resource].iter().map(|step| self.instance_steps[*step].vertex);
+        let vertices_of = |resource: ResourceIdx| {
+            self.steps_by_resource[resource].iter().map(|step| self.instance_steps[*step].vertex)
+        };
         for a in vertices_of(ordering.first) {
             for b in vertices_of(ordering.then) {
                 let is_running = |vertex: StepIdx| self.graph.graph[vertex].is_running;

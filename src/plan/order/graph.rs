@@ -6,6 +6,7 @@
 //! Deliberately absent: decisions (`order` makes them) and memory.
 
 use crate::Verdict;
+use crate::index::{Idx, StepIdx};
 use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId};
 use hafen_state::ClaimKey;
 use petgraph::Direction;
@@ -105,9 +106,6 @@ pub struct StepVertex {
     pub is_unannounced: bool,
 }
 
-/// The index of a vertex in its graph.
-pub type StepIdx = NodeIndex;
-
 /// The steps, each with its predecessors.
 #[derive(Debug, Clone, Default)]
 pub struct StepGraph {
@@ -116,28 +114,30 @@ pub struct StepGraph {
 
 impl StepGraph {
     pub fn add_vertex(&mut self, vertex: StepVertex) -> StepIdx {
-        self.graph.add_node(vertex)
+        step_index(self.graph.add_node(vertex))
     }
 
     pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
         // This skips only a repetition of the newest edge, which comes first here. [`StepGraph::dedup_edges`] removes all other
         // duplicates.
-        let newest_edge = self.graph.edges_directed(after, Direction::Incoming).next();
-        if newest_edge.is_none_or(|edge| (edge.source(), *edge.weight()) != (before, strength)) {
-            self.graph.add_edge(before, after, strength);
+        let newest_edge = self.graph.edges_directed(graph_index(after), Direction::Incoming).next();
+        if newest_edge.is_none_or(|edge| (step_index(edge.source()), *edge.weight()) != (before, strength)) {
+            self.graph.add_edge(graph_index(before), graph_index(after), strength);
         }
     }
 
     /// The direct predecessors of a vertex.
     pub fn predecessors(&self, vertex: StepIdx) -> impl Iterator<Item = (StepIdx, EdgeStrength)> {
-        self.graph.edges_directed(vertex, Direction::Incoming).map(|edge| (edge.source(), *edge.weight()))
+        self.graph
+            .edges_directed(graph_index(vertex), Direction::Incoming)
+            .map(|edge| (step_index(edge.source()), *edge.weight()))
     }
 
     /// Keeps one edge per pair of steps, the one with the firmest bond, and sorts the edges.
     pub fn dedup_edges(&mut self) {
         let edge_key =
             |edge: petgraph::graph::EdgeReference<'_, EdgeStrength>| (edge.target(), edge.source(), *edge.weight());
-        let mut edges: Vec<(StepIdx, StepIdx, EdgeStrength)> = self.graph.edge_references().map(edge_key).collect();
+        let mut edges: Vec<(NodeIndex, NodeIndex, EdgeStrength)> = self.graph.edge_references().map(edge_key).collect();
         edges.sort_unstable();
         edges.dedup_by_key(|(after, before, _)| (*after, *before));
         self.graph.clear_edges();
@@ -148,20 +148,20 @@ impl StepGraph {
     }
 
     pub fn vertices(&self) -> impl Iterator<Item = StepIdx> {
-        self.graph.node_indices()
+        self.graph.node_indices().map(step_index)
     }
 }
 
 impl Index<StepIdx> for StepGraph {
     type Output = StepVertex;
     fn index(&self, vertex: StepIdx) -> &StepVertex {
-        &self.graph[vertex]
+        &self.graph[graph_index(vertex)]
     }
 }
 
 impl IndexMut<StepIdx> for StepGraph {
     fn index_mut(&mut self, vertex: StepIdx) -> &mut StepVertex {
-        &mut self.graph[vertex]
+        &mut self.graph[graph_index(vertex)]
     }
 }
 
@@ -407,4 +407,12 @@ impl Graph {
             | StepKind::MigrateFrom => Reason::After { instance: before.key.instance.clone(), role: None },
         })
     }
+}
+
+fn graph_index(vertex: StepIdx) -> NodeIndex {
+    NodeIndex::new(vertex.index())
+}
+
+fn step_index(vertex: NodeIndex) -> StepIdx {
+    StepIdx::new(vertex.index())
 }

@@ -9,6 +9,7 @@
 //!
 //! Deliberately absent: the order of the actions (see `order`).
 
+use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
@@ -23,9 +24,9 @@ use std::collections::{BTreeMap, BTreeSet};
 pub struct InstanceIntent<'a> {
     pub id: &'a InstanceId,
     /// None: the resource is not in the spec any more.
-    pub resource: Option<usize>,
+    pub resource: Option<ResourceIdx>,
     pub claims: Vec<(LiveClaim<'a>, ClaimDisposition)>,
-    pub assigned: Option<(usize, &'a AssignedPlacement)>,
+    pub assigned: Option<(NodeIdx, &'a AssignedPlacement)>,
     /// Why it must be demoted: something that its promotion needs goes away.
     pub demote_reason: Option<Reason>,
     /// It moves by live migration.
@@ -46,10 +47,10 @@ pub enum ClaimDisposition {
 
 /// All instances in order, and their indexes by resource.
 pub struct InstanceIntents<'a> {
-    pub instances: Vec<InstanceIntent<'a>>,
-    pub by_resource: Vec<Vec<usize>>,
+    pub instances: IndexVec<InstanceIdx, InstanceIntent<'a>>,
+    pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
     /// By resource: some node has not reported yet whether it runs there.
-    pub is_unprobed: Vec<bool>,
+    pub is_unprobed: IndexVec<ResourceIdx, bool>,
 }
 
 impl InstanceIntent<'_> {
@@ -95,7 +96,7 @@ impl InstanceIntent<'_> {
     }
 
     /// The node on which it is to start, again or for the first time.
-    fn start_node(&self) -> Option<usize> {
+    fn start_node(&self) -> Option<NodeIdx> {
         let (node, _) = self.assigned?;
         let stays_there = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
             live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
@@ -137,7 +138,7 @@ fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], inten
 }
 
 fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
-    let mut instances: Vec<InstanceIntent<'a>> = Vec::new();
+    let mut instances: IndexVec<InstanceIdx, InstanceIntent<'a>> = IndexVec::default();
     let new_intent = |id: &'a InstanceId, resource| InstanceIntent {
         id,
         resource,
@@ -147,7 +148,7 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
         migrates_live: false,
     };
     // Both lists are in order of instance, so that one walk merges them.
-    let claims = ctx.resources.iter().enumerate().flat_map(|(resource, resource_info)| {
+    let claims = ctx.resources.iter_enumerated().flat_map(|(resource, resource_info)| {
         resource_info.claims.iter().map(move |live_claim| (Some(resource), live_claim))
     });
     let mut claims: Vec<_> = claims.chain(ctx.orphan_claims.iter().map(|claims| (None, claims))).collect();
@@ -174,8 +175,8 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
         }
         instances.push(intent);
     }
-    let mut by_resource = vec![Vec::new(); ctx.resources.len()];
-    for (instance, intent) in instances.iter().enumerate() {
+    let mut by_resource = IndexVec::filled(Vec::new(), ctx.resources.len());
+    for (instance, intent) in instances.iter_enumerated() {
         if let Some(resource) = intent.resource {
             by_resource[resource].push(instance);
         }
@@ -185,7 +186,7 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
 }
 
 /// Where each instance would be assigned now. Computed only if an instance was found running where it is not assigned.
-type LazyPlacement = OnceCell<BTreeSet<(InstanceId, usize)>>;
+type LazyPlacement = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
 
 fn decide_dispositions<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'a>) {
     let placement = LazyPlacement::new();
@@ -211,7 +212,7 @@ fn cancel_ordered_migrations(ctx: &PlanContext<'_>, orderings: &[OrderEdge], int
     if !intents.instances.iter().any(|intent| intent.migrates_live) {
         return;
     }
-    let is_migrating = |intents: &InstanceIntents<'_>, resource: usize| {
+    let is_migrating = |intents: &InstanceIntents<'_>, resource: ResourceIdx| {
         intents.by_resource[resource].iter().any(|instance| intents.instances[*instance].migrates_live)
     };
     for ordering in orderings {
@@ -236,11 +237,11 @@ fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
         return false;
     };
     let resource_info = &ctx.resources[resource];
-    let is_clean = |node: usize| {
+    let is_clean = |node: NodeIdx| {
         ctx.nodes[node].availability == crate::place::nodes::NodeAvailability::Online && !ctx.nodes[node].is_unclean()
     };
     // The same rules as in the log (`state::migration`).
-    let is_leased = |node: usize| ctx.state.is_leased(ctx.nodes[node].id);
+    let is_leased = |node: NodeIdx| ctx.state.is_leased(ctx.nodes[node].id);
     // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live` allows
     // it.
     let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
@@ -410,7 +411,7 @@ fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) ->
 fn waits_for_other_end(
     ctx: &PlanContext<'_>,
     intent: &InstanceIntent<'_>,
-    resource: usize,
+    resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> bool {
     let other_claims = || intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
@@ -424,13 +425,13 @@ fn would_be_placed_on<'a>(
     ctx: &PlanContext<'a>,
     orderings: &[OrderEdge],
     id: &InstanceId,
-    node: usize,
+    node: NodeIdx,
     placement: &LazyPlacement,
 ) -> bool {
     let placed_instances = placement.get_or_init(|| {
         let placer = solve_placement(ctx, orderings, None);
         let mut placed = BTreeSet::new();
-        for (unit, first_instances) in placer.placements.iter().enumerate() {
+        for (unit, first_instances) in placer.placements.iter_enumerated() {
             for member in ctx.members_of_unit(unit) {
                 for instance in first_instances
                     .iter()
@@ -450,7 +451,7 @@ fn would_be_placed_on<'a>(
 fn stop_reason(
     ctx: &PlanContext<'_>,
     intent: &InstanceIntent<'_>,
-    resource: usize,
+    resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> Reason {
     match (intent.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
@@ -463,7 +464,7 @@ fn stop_reason(
 
 /// Stops or demotes the instances that need something that goes away, until nothing changes.
 fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
-    let mut requirements_by_first: BTreeMap<usize, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
+    let mut requirements_by_first: BTreeMap<ResourceIdx, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
     for alternatives in requirement_sets(orderings)
         .into_iter()
         .filter(|alternatives| alternatives.iter().all(|ordering| ordering.symmetric))
@@ -475,15 +476,15 @@ fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut
     if ctx.pacemaker_preview {
         propagate_stop_orders(ctx, orderings, intents);
     }
-    let mut nodes_by_connection: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
-    for (node, node_info) in ctx.nodes.iter().enumerate() {
+    let mut nodes_by_connection: BTreeMap<ResourceIdx, Vec<NodeIdx>> = BTreeMap::new();
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
         if let Some(connection) = node_info.remote_access.and_then(|access| access.connection) {
             nodes_by_connection.entry(connection).or_default().push(node);
         }
     }
-    let required_resources: BTreeSet<usize> =
+    let required_resources: BTreeSet<ResourceIdx> =
         requirements_by_first.keys().chain(nodes_by_connection.keys()).copied().collect();
-    let mut queue: Vec<usize> = required_resources.iter().rev().copied().collect();
+    let mut queue: Vec<ResourceIdx> = required_resources.iter().rev().copied().collect();
     // An instance only ever changes from staying to stopping, so each resource is examined a limited number of times.
     while let Some(first) = queue.pop() {
         for alternatives in requirements_by_first.get(&first).into_iter().flatten() {
@@ -504,13 +505,13 @@ fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut
 /// Stops everything on a remote node before its connection stops. Returns the resources that changed.
 fn propagate_connection_stop(
     ctx: &PlanContext<'_>,
-    connection: usize,
-    node: usize,
+    connection: ResourceIdx,
+    node: NodeIdx,
     intents: &mut InstanceIntents<'_>,
-) -> BTreeSet<usize> {
+) -> BTreeSet<ResourceIdx> {
     let mut changed = BTreeSet::new();
     // A guest moves with its container. If the container migrates live, it does not matter how the connection follows.
-    let is_migrating = |container: usize| {
+    let is_migrating = |container: ResourceIdx| {
         intents.by_resource[container].iter().any(|instance| intents.instances[*instance].migrates_live)
     };
     if ctx.resources[connection].container.is_some_and(is_migrating) {
@@ -632,7 +633,7 @@ struct RequirementSupport<'l> {
     /// Covers all instances of `first`; None: each instance of `then` depends only on the ones that it is paired with.
     shared_summary: Option<PredecessorSummary>,
     /// Nodes on which an instance of `first` stops; with `outline`, starts.
-    changing_nodes: BTreeSet<usize>,
+    changing_nodes: BTreeSet<NodeIdx>,
     clone_needs_clone: bool,
 }
 
@@ -668,7 +669,13 @@ impl<'l> RequirementSupport<'l> {
         Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
     }
 
-    fn is_supported(&self, ctx: &PlanContext<'_>, intents: &InstanceIntents<'_>, then: usize, node: usize) -> bool {
+    fn is_supported(
+        &self,
+        ctx: &PlanContext<'_>,
+        intents: &InstanceIntents<'_>,
+        then: InstanceIdx,
+        node: NodeIdx,
+    ) -> bool {
         let own_summary;
         let summary = match &self.shared_summary {
             Some(shared) => shared,
@@ -698,15 +705,21 @@ impl<'l> RequirementSupport<'l> {
 }
 
 impl PredecessorSummary {
-    fn new(ctx: &PlanContext<'_>, intents: &InstanceIntents<'_>, predecessors: &[usize], needs_promoted: bool) -> Self {
+    fn new(
+        ctx: &PlanContext<'_>,
+        intents: &InstanceIntents<'_>,
+        predecessors: &[InstanceIdx],
+        needs_promoted: bool,
+    ) -> Self {
         let any_predecessor = |predicate: &dyn Fn(&InstanceIntent<'_>) -> bool| {
             predecessors.iter().any(|first| predicate(&intents.instances[*first]))
         };
         let stays_up = |first: &InstanceIntent<'_>| {
             first.stays_up(ctx, needs_promoted) || (first.migrates_live && !needs_promoted)
         };
-        let is_up_or_assigned =
-            |first: &&usize| stays_up(&intents.instances[**first]) || intents.instances[**first].assigned.is_some();
+        let is_up_or_assigned = |first: &&InstanceIdx| {
+            stays_up(&intents.instances[**first]) || intents.instances[**first].assigned.is_some()
+        };
         Self {
             // For Pacemaker (`outline`) nothing is unknown: a stuck instance that failed does not run, and a lost node
             // is gone.
@@ -727,12 +740,12 @@ impl PredecessorSummary {
 pub struct PredecessorIndex<'l> {
     ordering: &'l OrderEdge,
     /// By node: the copies on it. Filled only for `InstancePairing::SameNode`.
-    by_node: BTreeMap<usize, Vec<usize>>,
+    by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>>,
 }
 
 impl<'l> PredecessorIndex<'l> {
     pub fn new(ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
-        let mut by_node: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
+        let mut by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
         let paired =
             intents.by_resource[ordering.first].iter().filter(|_| ordering.pairing == InstancePairing::SameNode);
         for &first in paired {
@@ -749,7 +762,12 @@ impl<'l> PredecessorIndex<'l> {
     }
 
     /// The instances of `first` that instance `then` on this node depends on, in order.
-    pub fn predecessors_of<'w>(&'w self, intents: &'w InstanceIntents<'_>, then: usize, node: usize) -> &'w [usize] {
+    pub fn predecessors_of<'w>(
+        &'w self,
+        intents: &'w InstanceIntents<'_>,
+        then: InstanceIdx,
+        node: NodeIdx,
+    ) -> &'w [InstanceIdx] {
         let candidates = &intents.by_resource[self.ordering.first];
         match self.ordering.pairing {
             InstancePairing::All => candidates,

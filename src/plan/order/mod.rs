@@ -19,16 +19,17 @@ mod remote;
 mod soft_edges;
 mod waits;
 
-use super::Verdict;
-use super::place::fencing::fencing_verdict;
-use super::place::nodes::{FenceMethod, NodeAvailability};
-use super::place::score::{ScoreSource, visit_score_parts};
+use crate::Verdict;
+use crate::index::{IndexVec, InstanceIdx, InstanceStepIdx, NodeIdx, ResourceIdx, StepIdx};
+use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
+use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::fencing::fencing_verdict;
+use crate::place::nodes::{FenceMethod, NodeAvailability};
 use crate::place::order_edges::order_edges;
-use graph::{EdgeStrength, Graph, Step, StepIdx, StepKind, StepVertex};
+use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
 use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
-use intents::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 use std::collections::BTreeMap;
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
@@ -53,10 +54,10 @@ fn build_graph(ctx: &PlanContext<'_>, with_notices: bool) -> Graph {
         ctx,
         intents: &intents,
         graph: Graph::default(),
-        instance_steps: Vec::new(),
-        steps_by_resource: vec![Vec::new(); ctx.resources.len()],
-        steps_by_instance: vec![Vec::new(); intents.instances.len()],
-        probes_by_resource: vec![Vec::new(); ctx.resources.len()],
+        instance_steps: IndexVec::default(),
+        steps_by_resource: IndexVec::filled(Vec::new(), ctx.resources.len()),
+        steps_by_instance: IndexVec::filled(Vec::new(), intents.instances.len()),
+        probes_by_resource: IndexVec::filled(Vec::new(), ctx.resources.len()),
     };
     builder.add_steps();
     builder.add_instance_edges();
@@ -86,8 +87,8 @@ fn build_graph(ctx: &PlanContext<'_>, with_notices: bool) -> Graph {
 #[derive(Clone)]
 struct InstanceStep {
     kind: StepKind,
-    instance: usize,
-    node: usize,
+    instance: InstanceIdx,
+    node: NodeIdx,
     vertex: StepIdx,
 }
 
@@ -95,18 +96,18 @@ struct StepGraphBuilder<'w, 'a> {
     ctx: &'w PlanContext<'a>,
     intents: &'w InstanceIntents<'a>,
     graph: Graph,
-    instance_steps: Vec<InstanceStep>,
+    instance_steps: IndexVec<InstanceStepIdx, InstanceStep>,
     /// Actions by resource (`of`) and by instance (`of_inst`), as indexes into `made`.
-    steps_by_resource: Vec<Vec<usize>>,
-    steps_by_instance: Vec<Vec<usize>>,
+    steps_by_resource: IndexVec<ResourceIdx, Vec<InstanceStepIdx>>,
+    steps_by_instance: IndexVec<InstanceIdx, Vec<InstanceStepIdx>>,
     /// Probes by resource: node and vertex, in order of node.
-    probes_by_resource: Vec<Vec<(usize, StepIdx)>>,
+    probes_by_resource: IndexVec<ResourceIdx, Vec<(NodeIdx, StepIdx)>>,
 }
 
 impl StepGraphBuilder<'_, '_> {
     fn add_steps(&mut self) {
         let ctx = self.ctx;
-        for resource in 0..ctx.resources.len() {
+        for resource in ctx.resources.indexes() {
             for &node in ctx.resources[resource]
                 .unprobed_nodes
                 .iter()
@@ -118,13 +119,13 @@ impl StepGraphBuilder<'_, '_> {
                 self.probes_by_resource[resource].push((node, probe));
             }
         }
-        for instance in 0..self.intents.instances.len() {
+        for instance in self.intents.instances.indexes() {
             self.add_claim_steps(instance);
             self.add_start_steps(instance);
         }
     }
 
-    fn add_claim_steps(&mut self, instance: usize) {
+    fn add_claim_steps(&mut self, instance: InstanceIdx) {
         let intents = self.intents;
         for (live_claim, disposition) in &intents.instances[instance].claims {
             match disposition {
@@ -143,7 +144,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn add_steps_to_stay(&mut self, instance: usize, live_claim: &LiveClaim<'_>) {
+    fn add_steps_to_stay(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
         let (is_promoted, phase) = (live_claim.claim.role == Role::Promoted, live_claim.claim.phase);
         let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
@@ -189,7 +190,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn add_stop_steps(&mut self, instance: usize, live_claim: &LiveClaim<'_>, reason: &Reason) {
+    fn add_stop_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
         let claim = live_claim.claim;
         // The stop settles a failed claim. Demote first only if the instance is promoted and still runs.
         let can_demote = claim.failure.as_ref().is_none_or(|failure| {
@@ -253,14 +254,14 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Whether the instance is arriving on this node by live migration.
-    fn is_arriving(&self, instance: usize, node: usize) -> bool {
+    fn is_arriving(&self, instance: InstanceIdx, node: NodeIdx) -> bool {
         let mut claims = self.intents.instances[instance].claims.iter();
         claims.any(|(live_claim, _)| live_claim.node == node && live_claim.claim.phase == Phase::MigratingFrom)
     }
 
     /// Plans a live migration. If the target may not run the instance by now, plans nothing: the leader will choose
     /// another node.
-    fn add_migration_steps(&mut self, instance: usize, live_claim: &LiveClaim<'_>, reason: &Reason) {
+    fn add_migration_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
         let intent = &self.intents.instances[instance];
         let (Some(resource), Some((target, assigned))) = (intent.resource, intent.assigned) else { return };
         if !self.is_banned(resource, target) {
@@ -270,7 +271,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Plans the next step for one end of a migration that is under way.
-    fn continue_migration(&mut self, instance: usize, live_claim: &LiveClaim<'_>) {
+    fn continue_migration(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
         let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         match live_claim.claim.phase {
@@ -299,10 +300,10 @@ impl StepGraphBuilder<'_, '_> {
     /// first.
     fn wait_for_source(
         &mut self,
-        instance: usize,
+        instance: InstanceIdx,
         kind: StepKind,
-        node: usize,
-        (source, disposition): (usize, Option<&ClaimDisposition>),
+        node: NodeIdx,
+        (source, disposition): (NodeIdx, Option<&ClaimDisposition>),
     ) {
         let steps = self.steps_by_instance[instance].iter().map(|steps| &self.instance_steps[*steps]);
         let Some(vertex) = steps.filter(|step| step.kind == kind && step.node == node).map(|step| step.vertex).next()
@@ -318,7 +319,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn add_start_steps(&mut self, instance: usize) {
+    fn add_start_steps(&mut self, instance: InstanceIdx) {
         let intent = &self.intents.instances[instance];
         // With `outline`, plan a stop and a start; `transition` combines them into a migration.
         if intent.migrates_live && !self.ctx.pacemaker_preview {
@@ -362,7 +363,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Whether the node may not run the resource by now. The assignment is then outdated, and the leader will make a
     /// new one.
-    fn is_banned(&self, resource: usize, node: usize) -> bool {
+    fn is_banned(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
         let mut is_banned = !self.ctx.nodes[node].is_available();
         visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {
             let is_retry_due =
@@ -376,7 +377,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     fn add_instance_edges(&mut self) {
-        for instance in 0..self.steps_by_instance.len() {
+        for instance in self.steps_by_instance.indexes() {
             for a in self.steps_by_instance[instance].clone() {
                 for b in self.steps_by_instance[instance].clone() {
                     let (a, b) = (&self.instance_steps[a], &self.instance_steps[b]);
@@ -432,7 +433,7 @@ impl StepGraphBuilder<'_, '_> {
         self.graph.verdicts = verdicts;
     }
 
-    fn unclean_node_verdict(&self, node: usize) -> Verdict {
+    fn unclean_node_verdict(&self, node: NodeIdx) -> Verdict {
         let node_info = &self.ctx.nodes[node];
         let node_index = node;
         let node = node_info.id.clone();
@@ -444,7 +445,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Why an instance is assigned but has neither a claim nor a step: its assignment is about to change.
-    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: usize) -> Verdict {
+    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> Verdict {
         let node_info = &self.ctx.nodes[node];
         let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
         match (is_managed, node_info.availability) {
@@ -456,7 +457,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn add_step(&mut self, kind: StepKind, instance: usize, node: usize, reason: Reason, is_running: bool) {
+    fn add_step(&mut self, kind: StepKind, instance: InstanceIdx, node: NodeIdx, reason: Reason, is_running: bool) {
         let exists = self.steps_by_instance[instance].iter().any(|step_index| {
             self.instance_steps[*step_index].kind == kind && self.instance_steps[*step_index].node == node
         });
@@ -466,11 +467,11 @@ impl StepGraphBuilder<'_, '_> {
         let key =
             ClaimKey { instance: self.intents.instances[instance].id.clone(), node: self.ctx.nodes[node].id.clone() };
         let vertex = self.ensure_vertex(kind.clone(), key, reason, is_running);
+        let step = self.instance_steps.push(InstanceStep { kind, instance, node, vertex });
         if let Some(resource) = self.intents.instances[instance].resource {
-            self.steps_by_resource[resource].push(self.instance_steps.len());
+            self.steps_by_resource[resource].push(step);
         }
-        self.steps_by_instance[instance].push(self.instance_steps.len());
-        self.instance_steps.push(InstanceStep { kind, instance, node, vertex });
+        self.steps_by_instance[instance].push(step);
     }
 
     fn ensure_vertex(&mut self, kind: StepKind, key: ClaimKey, reason: Reason, is_running: bool) -> StepIdx {
@@ -505,7 +506,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    fn steps_of(&self, resource: usize) -> Vec<InstanceStep> {
+    fn steps_of(&self, resource: ResourceIdx) -> Vec<InstanceStep> {
         self.steps_by_resource[resource].iter().map(|step_index| self.instance_steps[*step_index].clone()).collect()
     }
 }

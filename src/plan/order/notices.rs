@@ -7,8 +7,9 @@
 //! next announcement for the same resource, and starts and promotions do not overlap: a copy that starts could not
 //! learn which one is promoted. An operation that is already announced does not wait for other notices.
 
-use super::StepGraphBuilder;
-use crate::order::graph::{StepIdx, StepKind};
+use crate::index::StepIdx;
+use crate::order::StepGraphBuilder;
+use crate::order::graph::StepKind;
 use hafen_model::{ActionKind, Epoch, Reason, ResourceId};
 use hafen_state::{ClaimKey, NoticeProgress, NoticeStage};
 use std::collections::BTreeMap;

@@ -3,10 +3,11 @@
 //! Input: the claims of resources that are not in the spec. Output: edges, and blocks if no step stops the old
 //! resource.
 
-use super::StepGraphBuilder;
-use super::graph::{EdgeStrength, StepIdx, StepKind};
-use super::soft_edges::SoftEdge;
 use crate::Verdict;
+use crate::index::{ResourceIdx, StepIdx};
+use crate::order::StepGraphBuilder;
+use crate::order::graph::{EdgeStrength, StepKind};
+use crate::order::soft_edges::SoftEdge;
 use hafen_model::{AgentRef, Reason};
 use hafen_state::ClaimKey;
 use std::collections::BTreeMap;
@@ -19,13 +20,13 @@ impl StepGraphBuilder<'_, '_> {
         if ctx.orphan_claims.is_empty() {
             return;
         }
-        let mut by_agent: BTreeMap<&AgentRef, Vec<usize>> = BTreeMap::new();
-        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+        let mut by_agent: BTreeMap<&AgentRef, Vec<ResourceIdx>> = BTreeMap::new();
+        for (resource, resource_info) in ctx.resources.iter_enumerated() {
             by_agent.entry(&resource_info.spec.agent).or_default().push(resource);
         }
         for live_claim in &ctx.orphan_claims {
             let Some(claimed_definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { continue };
-            let is_same_service = |resource: &usize| {
+            let is_same_service = |resource: &ResourceIdx| {
                 ctx.spec.is_same_service(&claimed_definition.resource, ctx.resources[*resource].spec)
             };
             let mut waiting_steps: Vec<StepIdx> = Vec::new();

@@ -3,8 +3,9 @@
 //! Input: the steps. Output: edges. Starts on the node wait for the connection. Stops on the node come before the stop
 //! of the connection. If everything on a guest ends with its container, its steps come after the stop of the container.
 
-use super::StepGraphBuilder;
-use super::graph::{StepIdx, StepKind};
+use crate::index::{NodeIdx, ResourceIdx, StepIdx};
+use crate::order::StepGraphBuilder;
+use crate::order::graph::StepKind;
 use crate::pacemaker::remote::RemoteAccess;
 use hafen_state::ClaimKey;
 
@@ -29,7 +30,7 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
         }
-        for resource in 0..self.probes_by_resource.len() {
+        for resource in self.probes_by_resource.indexes() {
             for (node, probe) in self.probes_by_resource[resource].clone() {
                 let Some(access) = self.ctx.nodes[node].remote_access else { continue };
                 for (_, connection) in self.connection_steps(node, access).filter(|(kind, _)| *kind == StepKind::Start)
@@ -41,19 +42,24 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Orders a step on a guest after the end of its container, which stops or is fenced with its host.
-    fn wait_for_container_stop(&mut self, container: usize, step: StepIdx) {
+    fn wait_for_container_stop(&mut self, container: ResourceIdx, step: StepIdx) {
         for stop in self.steps_of(container).into_iter().filter(|container_step| container_step.kind == StepKind::Stop)
         {
             self.add_required_edge(stop.vertex, step);
         }
-        let hosts: Vec<usize> = self.ctx.resources[container].claims.iter().map(|live_claim| live_claim.node).collect();
+        let hosts: Vec<NodeIdx> =
+            self.ctx.resources[container].claims.iter().map(|live_claim| live_claim.node).collect();
         for host in hosts.into_iter().filter(|host| self.ctx.nodes[*host].is_unclean()) {
             self.wait_for_fencing(host, step);
         }
     }
 
     /// The start and stop steps of a node's connection.
-    fn connection_steps(&self, node: usize, access: RemoteAccess) -> impl Iterator<Item = (StepKind, StepIdx)> + use<> {
+    fn connection_steps(
+        &self,
+        node: NodeIdx,
+        access: RemoteAccess,
+    ) -> impl Iterator<Item = (StepKind, StepIdx)> + use<> {
         let steps: Vec<(StepKind, StepIdx)> = match access.connection {
             Some(connection) => self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect(),
             None => {

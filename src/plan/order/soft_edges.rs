@@ -5,8 +5,9 @@
 //! rest. The module sorts all steps so that every existing edge is kept, and as many wishes as it can. Edges that
 //! follow one sorted order cannot form a cycle, so no search for paths is needed.
 
-use super::StepGraphBuilder;
-use super::graph::{EdgeStrength, StepIdx};
+use crate::index::{IndexVec, StepIdx};
+use crate::order::StepGraphBuilder;
+use crate::order::graph::EdgeStrength;
 use std::collections::BTreeSet;
 
 /// An edge that is wanted, but not required.
@@ -25,7 +26,7 @@ impl StepGraphBuilder<'_, '_> {
         }
         let ranks = self.topological_ranks(soft_edges);
         for edge in soft_edges {
-            if ranks[edge.before.index()] < ranks[edge.after.index()] {
+            if ranks[edge.before] < ranks[edge.after] {
                 self.add_edge(edge.before, edge.after, edge.strength);
             } else if edge.is_reversible {
                 self.add_edge(edge.after, edge.before, edge.strength);
@@ -37,44 +38,44 @@ impl StepGraphBuilder<'_, '_> {
     ///
     /// A vertex comes after everything that must precede it and, if possible, after everything that wishes put before
     /// it. Running steps come early. Vertices in a cycle of existing edges come last.
-    fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> Vec<usize> {
+    fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> IndexVec<StepIdx, usize> {
         let graph = &self.graph.graph;
         let vertex_count = graph.vertices().count();
-        let mut hard_in_degree = vec![0_usize; vertex_count];
-        let mut soft_in_degree = vec![0_usize; vertex_count];
-        let mut hard_successors: Vec<Vec<StepIdx>> = vec![Vec::new(); vertex_count];
-        let mut soft_successors: Vec<Vec<StepIdx>> = vec![Vec::new(); vertex_count];
+        let mut hard_in_degree = IndexVec::filled(0_usize, vertex_count);
+        let mut soft_in_degree = IndexVec::filled(0_usize, vertex_count);
+        let mut hard_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
+        let mut soft_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
         for after in graph.vertices() {
-            hard_in_degree[after.index()] = graph.predecessors(after).count();
-            graph.predecessors(after).for_each(|(before, _)| hard_successors[before.index()].push(after));
+            hard_in_degree[after] = graph.predecessors(after).count();
+            graph.predecessors(after).for_each(|(before, _)| hard_successors[before].push(after));
         }
         for edge in soft_edges {
-            soft_in_degree[edge.after.index()] += 1;
-            soft_successors[edge.before.index()].push(edge.after);
+            soft_in_degree[edge.after] += 1;
+            soft_successors[edge.before].push(edge.after);
         }
         let sort_key = |vertex: StepIdx, soft_in_degree: usize| (soft_in_degree > 0, !graph[vertex].is_running, vertex);
         let mut ready: BTreeSet<_> = graph
             .vertices()
-            .filter(|vertex| hard_in_degree[vertex.index()] == 0)
-            .map(|vertex| sort_key(vertex, soft_in_degree[vertex.index()]))
+            .filter(|vertex| hard_in_degree[vertex] == 0)
+            .map(|vertex| sort_key(vertex, soft_in_degree[vertex]))
             .collect();
-        let mut ranks = vec![usize::MAX; vertex_count];
+        let mut ranks = IndexVec::filled(usize::MAX, vertex_count);
         let mut next_rank = 0;
         while let Some((_, _, vertex)) = ready.pop_first() {
-            ranks[vertex.index()] = next_rank;
+            ranks[vertex] = next_rank;
             next_rank += 1;
-            for &after in &soft_successors[vertex.index()] {
-                let remaining = &mut soft_in_degree[after.index()];
+            for &after in &soft_successors[vertex] {
+                let remaining = &mut soft_in_degree[after];
                 let was_ready = ready.remove(&sort_key(after, *remaining));
                 *remaining -= 1;
                 if was_ready {
                     ready.insert(sort_key(after, *remaining));
                 }
             }
-            for &after in &hard_successors[vertex.index()] {
-                hard_in_degree[after.index()] -= 1;
-                if hard_in_degree[after.index()] == 0 {
-                    ready.insert(sort_key(after, soft_in_degree[after.index()]));
+            for &after in &hard_successors[vertex] {
+                hard_in_degree[after] -= 1;
+                if hard_in_degree[after] == 0 {
+                    ready.insert(sort_key(after, soft_in_degree[after]));
                 }
             }
         }

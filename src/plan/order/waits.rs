@@ -3,10 +3,11 @@
 //! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
 //! step of this plan ends the wait.
 
-use super::intents::ClaimDisposition;
 use super::may_be_promoted;
 use crate::Verdict;
-use crate::order::graph::{StepIdx, StepKind};
+use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
+use crate::order::graph::StepKind;
+use crate::order::intents::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::place::context::LiveClaim;
 use crate::place::nodes::{FenceMethod, NodeAvailability};
@@ -18,7 +19,7 @@ impl StepGraphBuilder<'_, '_> {
     /// Makes a copy wait for the stop or demotion of another one if a limit allows no more copies.
     pub(super) fn add_limit_edges(&mut self) {
         let ctx = self.ctx;
-        for resource in 0..ctx.resources.len() {
+        for resource in ctx.resources.indexes() {
             if ctx.resources[resource].clone.is_none() || self.steps_by_resource[resource].is_empty() {
                 continue;
             }
@@ -59,7 +60,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Whether the claims leave no room for another instance. An instance that started before its resource became
     /// a clone must stop before any copy starts.
-    fn at_instance_limit(&self, resource: usize) -> bool {
+    fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let predates_clone =
             |live_claim: &LiveClaim<'_>| live_claim.key.instance.number.is_none() && !self.ctx.pacemaker_preview;
@@ -70,7 +71,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Whether the limit of promoted copies may be reached already.
-    fn at_promoted_limit(&self, resource: usize) -> bool {
+    fn at_promoted_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let promotable = resource_info.clone.and_then(|clone| self.ctx.clones[clone].spec.promotable);
         let promoted_count = resource_info.claims.iter().filter(|live_claim| may_be_promoted(live_claim)).count();
@@ -82,7 +83,7 @@ impl StepGraphBuilder<'_, '_> {
     /// proven off.
     pub(super) fn add_probe_and_fence_edges(&mut self) {
         let ctx = self.ctx;
-        for resource in 0..ctx.resources.len() {
+        for resource in ctx.resources.indexes() {
             let must_wait = |step: &&InstanceStep| {
                 let brings_up = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
                 brings_up && !self.graph.graph[step.vertex].is_running
@@ -111,7 +112,7 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    pub(super) fn wait_for_probe(&mut self, resource: usize, node: usize, start: StepIdx) {
+    pub(super) fn wait_for_probe(&mut self, resource: ResourceIdx, node: NodeIdx, start: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         match node_info.availability {
             NodeAvailability::Online => {
@@ -131,7 +132,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Makes starts wait for claims that no step of this graph ends.
-    pub(super) fn wait_for_claims(&mut self, resource: usize, starts: &[InstanceStep]) {
+    pub(super) fn wait_for_claims(&mut self, resource: ResourceIdx, starts: &[InstanceStep]) {
         let ctx = self.ctx;
         let intents = self.intents;
         let resource_info = &ctx.resources[resource];
@@ -141,7 +142,7 @@ impl StepGraphBuilder<'_, '_> {
         let claims = intents.by_resource[resource]
             .iter()
             .flat_map(|instance| intents.instances[*instance].claims.iter().map(move |claim| (*instance, claim)));
-        let lasting_claims: Vec<(usize, &(LiveClaim<'_>, ClaimDisposition))> = claims
+        let lasting_claims: Vec<(InstanceIdx, &(LiveClaim<'_>, ClaimDisposition))> = claims
             .filter(|(_, (_, disposition))| {
                 matches!(disposition, ClaimDisposition::AwaitEvidence | ClaimDisposition::LeaveAlone(_))
             })
@@ -200,7 +201,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Why a resource that requires fencing cannot start: with `when: Always` every lost node must be proven off first,
     /// whatever ran there, and for one node this is impossible.
-    pub(super) fn unfenced_node_reason(&self, resource: usize) -> Option<Reason> {
+    pub(super) fn unfenced_node_reason(&self, resource: ResourceIdx) -> Option<Reason> {
         let fencing = &self.ctx.spec.cluster.fencing;
         let requires_fencing =
             matches!(self.ctx.resources[resource].spec.requires, Requires::Fencing | Requires::Unfencing);
@@ -217,7 +218,7 @@ impl StepGraphBuilder<'_, '_> {
         )
     }
 
-    pub(super) fn wait_for_fencing(&mut self, node: usize, start: StepIdx) {
+    pub(super) fn wait_for_fencing(&mut self, node: NodeIdx, start: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         let id = node_info.id.clone();
         match &node_info.fence_method {
@@ -236,7 +237,7 @@ impl StepGraphBuilder<'_, '_> {
 }
 
 /// The actions on one node, from a list in order of node.
-fn steps_on_node(steps: &[InstanceStep], node: usize) -> &[InstanceStep] {
+fn steps_on_node(steps: &[InstanceStep], node: NodeIdx) -> &[InstanceStep] {
     let start = steps.partition_point(|step| step.node < node);
     let count = steps[start..].partition_point(|step| step.node == node);
     &steps[start..start + count]

@@ -25,6 +25,7 @@
 //!   another node restores the connection. The remote node is fenced only if that is impossible, or if the connection
 //!   failed while its host lived. A guest is lost with its host.
 
+use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
 use crate::place::nodes::{FenceMethod, NodeAvailability, UnavailableReason};
 use crate::place::placer::{PlacedInstance, Placer};
@@ -38,16 +39,16 @@ const RECONNECT_INTERVAL_PARAM: &str = "reconnect_interval";
 #[derive(Debug, Clone, Copy)]
 pub struct RemoteAccess {
     /// The connection resource; None: it is not in the spec any more.
-    pub connection: Option<usize>,
+    pub connection: Option<ResourceIdx>,
     /// The resource that a guest runs inside.
-    pub container: Option<usize>,
+    pub container: Option<ResourceIdx>,
     /// The guest's container has stopped or will stop, and so has everything on the guest.
     pub is_reset: bool,
 }
 
 /// What is known of a remote node before anything is placed.
 struct RemoteStatus {
-    node: usize,
+    node: NodeIdx,
     access: RemoteAccess,
     /// Its connection runs without a failure. For a guest, so does its container.
     is_connected: bool,
@@ -62,7 +63,7 @@ struct RemoteStatus {
 /// Classifies the nodes that are reached through a resource.
 pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
     mark_containers_to_restart(ctx);
-    let remotes: Vec<usize> = (0..ctx.nodes.len()).filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
+    let remotes: Vec<NodeIdx> = ctx.nodes.indexes().filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
     if remotes.is_empty() {
         return;
     }
@@ -112,7 +113,7 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
             .collect();
         ctx.resources[container].instances_to_restart.extend(instance_numbers);
     }
-    for resource in 0..ctx.resources.len() {
+    for resource in ctx.resources.indexes() {
         let Some(container) = ctx.resources[resource].container else { continue };
         let failed_claims = ctx.resources[resource].claims.iter().filter(|live_claim| {
             let failure = live_claim.claim.failure.as_ref();
@@ -125,8 +126,8 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
 }
 
 /// Nodes on which a managed resource has a claim.
-fn nodes_with_claims(ctx: &PlanContext<'_>) -> Vec<bool> {
-    let mut has_claims = vec![false; ctx.nodes.len()];
+fn nodes_with_claims(ctx: &PlanContext<'_>) -> IndexVec<NodeIdx, bool> {
+    let mut has_claims = IndexVec::filled(false, ctx.nodes.len());
     for resource_info in ctx.resources.iter().filter(|resource_info| resource_info.is_managed) {
         resource_info.claims.iter().for_each(|live_claim| has_claims[live_claim.node] = true);
     }
@@ -134,7 +135,7 @@ fn nodes_with_claims(ctx: &PlanContext<'_>) -> Vec<bool> {
     has_claims
 }
 
-fn remote_status(ctx: &PlanContext<'_>, node: usize, has_claims: bool) -> Option<RemoteStatus> {
+fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Option<RemoteStatus> {
     let node_info = &ctx.nodes[node];
     let access = node_info.remote_access?;
     let boot = &node_info.state?.incarnation.boot;
@@ -156,7 +157,7 @@ fn remote_status(ctx: &PlanContext<'_>, node: usize, has_claims: bool) -> Option
         live_claim.node == node
             && live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence && !failure.blocked)
     });
-    let is_running = |resource: usize| {
+    let is_running = |resource: ResourceIdx| {
         ctx.resources[resource]
             .claims
             .iter()
@@ -306,8 +307,8 @@ fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_conne
 
 impl PlanContext<'_> {
     /// Guests that are proven off by the stop of their container.
-    pub fn reset_guests(&self) -> impl Iterator<Item = usize> {
-        let can_end = |node: &usize| {
+    pub fn reset_guests(&self) -> impl Iterator<Item = NodeIdx> {
+        let can_end = |node: &NodeIdx| {
             let container = self.nodes[*node].remote_access.and_then(|access| access.container);
             let claims = container.into_iter().flat_map(|container| &self.resources[container].claims);
             claims.into_iter().all(|live_claim| {
@@ -315,8 +316,8 @@ impl PlanContext<'_> {
                 !host.is_unclean() || host.fence_method == FenceMethod::Device
             })
         };
-        let is_reset = |node: &usize| self.nodes[*node].remote_access.is_some_and(|access| access.is_reset);
-        (0..self.nodes.len()).filter(is_reset).filter(can_end)
+        let is_reset = |node: &NodeIdx| self.nodes[*node].remote_access.is_some_and(|access| access.is_reset);
+        self.nodes.indexes().filter(is_reset).filter(can_end)
     }
 
     /// Replicas of bundles in which everything has ended, or will end, with the container. Each is named by the node
@@ -356,14 +357,14 @@ impl PlanContext<'_> {
     }
 
     /// Whether restarting the container resolves a failure for which the claim's node would otherwise be fenced.
-    pub fn is_fixed_by_container_restart(&self, resource: usize, live_claim: &LiveClaim<'_>) -> bool {
+    pub fn is_fixed_by_container_restart(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let is_inner =
             self.resources[resource].clone.is_some_and(|clone| self.clones[clone].inner_resource == Some(resource));
         is_inner || self.nodes[live_claim.node].remote_access.is_some_and(|access| access.is_reset)
     }
 
     /// Whether this instance must restart because something inside it failed.
-    pub fn must_restart_container(&self, resource: usize, instance: &InstanceId) -> bool {
+    pub fn must_restart_container(&self, resource: ResourceIdx, instance: &InstanceId) -> bool {
         self.resources[resource].instances_to_restart.contains(&instance.number)
     }
 }

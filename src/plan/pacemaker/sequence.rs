@@ -5,7 +5,8 @@
 //! A move is a stop and a start, with steps of other entries between them. So entries can wait for each other: of two
 //! services that move together, the second stops first and starts last. Such entries are sorted by their last steps.
 
-use crate::order::graph::{StepGraph, StepIdx};
+use crate::index::{Idx, StepIdx};
+use crate::order::graph::StepGraph;
 use petgraph::Direction;
 use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};

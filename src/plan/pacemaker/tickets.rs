@@ -8,6 +8,7 @@
 //! promoted. `onLoss` says how this is enforced. A ticket that is granted but in standby forces nothing: the default of
 //! `onLoss` replaces `Fence` and `Freeze`. An unknown ticket is not held.
 
+use crate::index::ResourceIdx;
 use crate::place::context::PlanContext;
 use hafen_model::{OnLoss, Reason, Role, Ticket};
 use hafen_state::State;
@@ -43,7 +44,7 @@ pub fn apply_tickets(ctx: &mut PlanContext<'_>) {
     }
 }
 
-fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[usize]) {
+fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[ResourceIdx]) {
     let promoted_only = ticket.role == Some(Role::Promoted);
     let make_reason = || Reason::NoTicket { ticket: ticket.ticket.clone() };
     let mut is_frozen = false;

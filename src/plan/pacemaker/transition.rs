@@ -11,10 +11,11 @@
 //! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan
 //! would take are missing.
 
-use super::names::{DisplayNames, InstanceDisplay};
-use super::sequence::{SequencedEntry, sequence_entries};
-use crate::order::graph::{Graph, StepIdx, StepKind};
+use crate::index::{IndexVec, NodeIdx, ResourceIdx, StepIdx};
+use crate::order::graph::{Graph, StepKind};
 use crate::order::order_with_context;
+use crate::pacemaker::names::{DisplayNames, InstanceDisplay};
+use crate::pacemaker::sequence::{SequencedEntry, sequence_entries};
 use crate::place::assign::{Assignment, assign_with_context};
 use crate::place::context::PlanContext;
 use crate::place::fencing::nodes_to_fence;
@@ -110,7 +111,7 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     fenced.extend(ctx.reset_replicas());
     let graph = order_with_context(&ctx);
     let blocked = graph.blocked_with_followers();
-    let mut requirements = vec![Vec::new(); ctx.resources.len()];
+    let mut requirements = IndexVec::filled(Vec::new(), ctx.resources.len());
     // What a group needs does not keep its members from migrating in Pacemaker.
     let ordered_names: BTreeSet<&ResourceId> = spec.orders.values().map(|order| &order.then.resource).collect();
     let is_implied_by_group = |ordering: &OrderEdge| {
@@ -149,7 +150,7 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
 struct TransitionPlan<'w, 'a> {
     ctx: &'w PlanContext<'a>,
     /// By resource: the resources that it needs to start.
-    requirements: Vec<Vec<usize>>,
+    requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>>,
     fenced: &'w BTreeSet<NodeId>,
     instances: BTreeMap<&'w InstanceId, InstanceTransition<'w>>,
 }
@@ -257,9 +258,9 @@ impl TransitionPlan<'_, '_> {
         if !self.ctx.resources.iter().any(|resource_info| resource_info.spec.requires == Requires::Unfencing) {
             return Vec::new();
         }
-        let is_unfenced = |node: usize| self.ctx.label(node, UNFENCED_ATTRIBUTE).is_some_and(|value| value != "0");
-        let needs_unfencing = |node: &usize| self.ctx.nodes[*node].is_available() && !is_unfenced(*node);
-        (0..self.ctx.nodes.len()).filter(needs_unfencing).map(|node| self.ctx.nodes[node].id.clone()).collect()
+        let is_unfenced = |node: NodeIdx| self.ctx.label(node, UNFENCED_ATTRIBUTE).is_some_and(|value| value != "0");
+        let needs_unfencing = |node: &NodeIdx| self.ctx.nodes[*node].is_available() && !is_unfenced(*node);
+        self.ctx.nodes.indexes().filter(needs_unfencing).map(|node| self.ctx.nodes[node].id.clone()).collect()
     }
 
     fn is_unique(&self, id: &InstanceId) -> bool {
@@ -302,7 +303,7 @@ impl TransitionPlan<'_, '_> {
     /// Whether a promoted copy restarts only because of something it needs. Pacemaker leaves its promotion to the next
     /// plan.
     fn promoted_by_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
-        let is_unchanged = |resource: usize, claim: &Claim| {
+        let is_unchanged = |resource: ResourceIdx, claim: &Claim| {
             let is_bundled =
                 self.ctx.resources[resource].clone.is_some_and(|clone| self.ctx.clones[clone].bundle.is_some());
             !is_bundled && self.ctx.has_current_definition(resource, claim)
@@ -356,7 +357,7 @@ impl TransitionPlan<'_, '_> {
 
     /// Whether a move can be a live migration. It cannot if a resource that the instance needs restarts or moves
     /// without a live migration.
-    fn can_migrate(&self, instance: &InstanceTransition<'_>, visited: &mut Vec<usize>) -> bool {
+    fn can_migrate(&self, instance: &InstanceTransition<'_>, visited: &mut Vec<ResourceIdx>) -> bool {
         let ([(key, claim)], Some(start)) = (instance.claims.as_slice(), instance.planned_start()) else {
             return false;
         };
@@ -386,7 +387,7 @@ impl TransitionPlan<'_, '_> {
         self.requirements[resource].iter().all(|first| self.allows_migration(*first, visited))
     }
 
-    fn allows_migration(&self, first: usize, visited: &mut Vec<usize>) -> bool {
+    fn allows_migration(&self, first: ResourceIdx, visited: &mut Vec<ResourceIdx>) -> bool {
         let id = self.ctx.resources[first].id;
         let range_start = InstanceId { resource: id.clone(), number: None };
         let entries =

@@ -9,14 +9,15 @@
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
-use super::context::{LiveClaim, PlanContext};
-use super::evictions::solve_placement;
-use super::fencing::{FenceDecision, awaited_nodes, decide_fencing, fencing_verdict};
-use super::nodes::FenceMethod;
-use super::order_edges::{OrderEdge, order_edges};
-use super::placer::{PlacedInstance, Placer};
-use super::requirements::{PlacedPredecessors, preconditions};
 use crate::Verdict;
+use crate::index::{IndexVec, ResourceIdx};
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::evictions::solve_placement;
+use crate::place::fencing::{FenceDecision, awaited_nodes, decide_fencing, fencing_verdict};
+use crate::place::nodes::FenceMethod;
+use crate::place::order_edges::{OrderEdge, order_edges};
+use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
 use hafen_state::{AssignChange, AssignedPlacement, Assignment as Committed, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -97,13 +98,13 @@ fn collect_placements(
     orderings: &[OrderEdge],
 ) -> BTreeMap<InstanceId, Option<AssignedPlacement>> {
     let ctx = placer.ctx;
-    let mut requirements: Vec<Vec<(&OrderEdge, PlacedPredecessors)>> = Vec::new();
-    requirements.resize_with(ctx.resources.len(), Vec::new);
+    let mut requirements: IndexVec<ResourceIdx, Vec<(&OrderEdge, PlacedPredecessors)>> =
+        ctx.resources.iter().map(|_| Vec::new()).collect();
     for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
         requirements[ordering.then].push((ordering, PlacedPredecessors::new(placer, ordering)));
     }
     let mut placements = BTreeMap::new();
-    for (unit, instances) in placer.placements.iter().enumerate() {
+    for (unit, instances) in placer.placements.iter_enumerated() {
         let members = ctx.members_of_unit(unit);
         for instance in instances.iter().flatten() {
             for (position, member) in members.iter().enumerate() {
@@ -125,7 +126,7 @@ fn collect_placements(
     placements
 }
 
-fn role_of(ctx: &PlanContext<'_>, resource: usize, instance: &PlacedInstance) -> Role {
+fn role_of(ctx: &PlanContext<'_>, resource: ResourceIdx, instance: &PlacedInstance) -> Role {
     match (ctx.is_promotable(resource), instance.is_promoted) {
         (false, _) => Role::Started,
         (true, false) => Role::Unpromoted,
@@ -139,7 +140,7 @@ fn collect_verdicts(
 ) -> BTreeMap<InstanceId, Verdict> {
     let ctx = placer.ctx;
     let mut verdicts = BTreeMap::new();
-    for (unit, instances) in placer.placements.iter().enumerate() {
+    for (unit, instances) in placer.placements.iter_enumerated() {
         for member in ctx.members_of_unit(unit) {
             for instance in instances.iter().flatten() {
                 let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };

@@ -9,9 +9,10 @@
 //!
 //! A copy of a group goes only to a node where every member may run.
 
-use super::context::{LiveClaim, PlacementUnit, PlanContext};
-use super::placer::{ColocationFilter, PlacedInstance, Placer, add_scores};
-use super::score::ScoreSource;
+use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
+use crate::place::placer::{ColocationFilter, PlacedInstance, Placer, add_scores};
+use crate::place::score::ScoreSource;
 use hafen_model::{Reason, Score};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ const REMOTE_HOST_PENALTY: i64 = 10_000;
 /// A copy that already has a node.
 struct ExistingInstance {
     number: u32,
-    node: usize,
+    node: NodeIdx,
     is_healthy: bool,
     pinned_placement: Option<PlacedInstance>,
 }
@@ -31,10 +32,10 @@ impl Placer<'_, '_> {
     ///
     /// If a member would exclude every node, a running cluster ignores that member here, so that the members before it
     /// go on running. Pacemaker stops them.
-    pub fn clone_base_scores(&self, clone: usize) -> Vec<Score> {
+    pub fn clone_base_scores(&self, clone: CloneIdx) -> NodeScores {
         let members = &self.ctx.clones[clone].members;
         let Some((first_member, later_members)) = members.split_first() else {
-            return vec![Score::NEVER; self.ctx.nodes.len()];
+            return NodeScores::filled(Score::NEVER, self.ctx.nodes.len());
         };
         let scores = self.base_scores[*first_member].scores.clone();
         let keeps_earlier_members = self.ctx.state.is_from_live_cluster();
@@ -44,7 +45,7 @@ impl Placer<'_, '_> {
         })
     }
 
-    pub fn place_clone(&mut self, unit: usize, clone: usize) -> Vec<PlacedInstance> {
+    pub fn place_clone(&mut self, unit: UnitIdx, clone: CloneIdx) -> Vec<PlacedInstance> {
         let clone_info = &self.ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return Vec::new() };
         let stop_reason = self.ctx.resources[first_member].stop_reason.clone();
@@ -96,17 +97,16 @@ impl Placer<'_, '_> {
     /// depend on the nodes that are taken.
     fn scores_for_next_instance(
         &mut self,
-        unit: usize,
-        own_scores: &[Score],
-        scores: &[Score],
+        unit: UnitIdx,
+        own_scores: &NodeScores,
+        scores: &NodeScores,
         slots: &CloneSlots,
-    ) -> Vec<Score> {
+    ) -> NodeScores {
         if !self.uses_pacemaker_scoring() || self.avoids_single_instance(unit) {
-            return scores.to_vec();
+            return scores.clone();
         }
         let free_node_scores = own_scores
-            .iter()
-            .enumerate()
+            .iter_enumerated()
             .map(|(node, own_scores)| if slots.free_by_node[node] > 0 { *own_scores } else { Score::NEVER });
         let trace = self.trace.take();
         let scores = self.combined_scores(unit, free_node_scores.collect());
@@ -118,7 +118,7 @@ impl Placer<'_, '_> {
     }
 
     /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
-    fn avoids_single_instance(&self, unit: usize) -> bool {
+    fn avoids_single_instance(&self, unit: UnitIdx) -> bool {
         let units = &self.ctx.units;
         let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
         matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
@@ -130,9 +130,9 @@ impl Placer<'_, '_> {
     }
 
     /// For Pacemaker, the promotion score of a node that runs a copy attracts no other copy.
-    fn remove_attraction(&self, clone: usize, other_nodes: impl Iterator<Item = usize>, scores: &mut [Score]) {
+    fn remove_attraction(&self, clone: CloneIdx, other_nodes: impl Iterator<Item = NodeIdx>, scores: &mut NodeScores) {
         if self.uses_pacemaker_scoring() && self.has_spare_nodes(clone) {
-            let mut attraction = vec![Score::ZERO; scores.len()];
+            let mut attraction = NodeScores::filled(Score::ZERO, scores.len());
             self.add_promotion_scores(clone, &mut attraction);
             other_nodes
                 .filter(|node| !attraction[*node].is_infinite())
@@ -142,8 +142,8 @@ impl Placer<'_, '_> {
 
     fn distribute_instances(
         &mut self,
-        clone: usize,
-        (own_scores, mut scores): (Vec<Score>, Vec<Score>),
+        clone: CloneIdx,
+        (own_scores, mut scores): (NodeScores, NodeScores),
         mut slots: CloneSlots,
         mut existing: Vec<&ExistingInstance>,
         mut instances: Vec<PlacedInstance>,
@@ -163,7 +163,7 @@ impl Placer<'_, '_> {
             }
         }
         if let (Some(first_member), true) = (members.first(), self.trace.is_some()) {
-            let mut stickiness_deltas = vec![Score::ZERO; scores.len()];
+            let mut stickiness_deltas = NodeScores::filled(Score::ZERO, scores.len());
             existing.iter().for_each(|instance| stickiness_deltas[instance.node] = stickiness);
             self.trace_deltas(self.ctx.unit_of_resource[*first_member], &stickiness_deltas, &ScoreSource::Stickiness);
         }
@@ -178,7 +178,7 @@ impl Placer<'_, '_> {
             // placed.
             let current_score = scores[instance.node] + stickiness;
             let better_node_count =
-                (0..scores.len()).filter(|node| slots.free_by_node[*node] > 0 && scores[*node] > current_score).count();
+                scores.indexes().filter(|node| slots.free_by_node[*node] > 0 && scores[*node] > current_score).count();
             let is_crowded = slots.taken_by_node[instance.node] >= fair_share;
             let has_capacity = !self.ctx.uses_capacity || self.has_capacity_for(members[0], instance.node);
             // A failed copy goes to the best node like a new one. Copies of an anonymous clone are interchangeable, so
@@ -204,7 +204,7 @@ impl Placer<'_, '_> {
         }
         let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
         used_numbers.extend(displaced.iter().map(|instance| instance.number));
-        let previous_nodes: BTreeMap<u32, usize> =
+        let previous_nodes: BTreeMap<u32, NodeIdx> =
             displaced.iter().map(|instance| (instance.number, instance.node)).collect();
         let mut pending_numbers: Vec<u32> = displaced.iter().map(|instance| instance.number).collect();
         pending_numbers.extend(
@@ -258,10 +258,10 @@ impl Placer<'_, '_> {
     }
 
     /// Adds the promotion scores, so that they attract the copies if there are fewer of these than nodes.
-    fn add_promotion_scores(&self, clone: usize, scores: &mut [Score]) {
+    fn add_promotion_scores(&self, clone: CloneIdx, scores: &mut NodeScores) {
         let clone_info = &self.ctx.clones[clone];
         if clone_info.bundle.is_none() && clone_info.spec.promotable.is_some() {
-            for (node, score) in scores.iter_mut().enumerate() {
+            for (node, score) in scores.iter_enumerated_mut() {
                 *score += self.promotion_attribute(clone, node, None).unwrap_or(Score::ZERO).max(Score::ZERO);
             }
         }
@@ -270,16 +270,16 @@ impl Placer<'_, '_> {
     /// The node for one more copy. If capacity counts, the node must have room for it.
     fn choose_node_for_instance(
         &self,
-        clone: usize,
-        own_scores: &[Score],
-        current_node: Option<usize>,
+        clone: CloneIdx,
+        own_scores: &NodeScores,
+        current_node: Option<NodeIdx>,
         slots: &CloneSlots,
-    ) -> Option<usize> {
+    ) -> Option<NodeIdx> {
         let Some(first_member) = self.ctx.clones[clone].members.first().filter(|_| self.ctx.uses_capacity) else {
             return slots.choose_node(self, own_scores, current_node);
         };
-        let score_if_free = |node: usize| if slots.free_by_node[node] > 0 { own_scores[node] } else { Score::NEVER };
-        let own_scores: Vec<Score> = (0..own_scores.len()).map(score_if_free).collect();
+        let score_if_free = |node: NodeIdx| if slots.free_by_node[node] > 0 { own_scores[node] } else { Score::NEVER };
+        let own_scores: NodeScores = own_scores.indexes().map(score_if_free).collect();
         let (deltas, emptiest_node) = self.capacity_bans(self.ctx.unit_of_resource[*first_member], &own_scores);
         let own_scores = add_scores(&own_scores, &deltas);
         let chosen_node =
@@ -291,7 +291,7 @@ impl Placer<'_, '_> {
 
     /// Reserves a node for the connection of a replica even if its container has no node. Nothing starts there, but the
     /// node counts as that much fuller, as in Pacemaker.
-    fn reserve_connections(&mut self, clone: usize, instances: &[PlacedInstance]) {
+    fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
         let Some(connection) = self.ctx.clones[clone].connection else { return };
         for number in 0..self.ctx.clones[clone].max_instances as u32 {
             if instances.iter().any(|instance| instance.number == Some(number) && instance.node.is_some()) {
@@ -304,10 +304,16 @@ impl Placer<'_, '_> {
     }
 
     /// Gives a node one copy, with as many members as the node may run.
-    fn place_instance(&mut self, clone: usize, number: u32, node: usize, slots: &mut CloneSlots) -> PlacedInstance {
+    fn place_instance(
+        &mut self,
+        clone: CloneIdx,
+        number: u32,
+        node: NodeIdx,
+        slots: &mut CloneSlots,
+    ) -> PlacedInstance {
         slots.take(node);
         let members = self.ctx.clones[clone].members.clone();
-        let may_run = |member: &&usize| {
+        let may_run = |member: &&ResourceIdx| {
             let resource_info = &self.ctx.resources[**member];
             let base_scores = &self.base_scores[**member];
             let score = base_scores.scores[node]
@@ -353,20 +359,20 @@ impl Placer<'_, '_> {
 
     /// The cluster node that connects to a container on a remote node: the one that is connected already, else one with
     /// few instances.
-    fn connection_node_for(&self, connection: usize, number: u32) -> Option<usize> {
+    fn connection_node_for(&self, connection: ResourceIdx, number: u32) -> Option<NodeIdx> {
         let ctx = self.ctx;
-        let can_connect = |node: &usize| ctx.nodes[*node].is_available() && ctx.nodes[*node].remote_access.is_none();
+        let can_connect = |node: &NodeIdx| ctx.nodes[*node].is_available() && ctx.nodes[*node].remote_access.is_none();
         let current_node = ctx
             .claims_of(connection, Some(number))
             .iter()
             .map(|live_claim| live_claim.node)
             .find(|node| can_connect(node));
-        let scores = vec![Score::ZERO; ctx.nodes.len()];
+        let scores = NodeScores::filled(Score::ZERO, ctx.nodes.len());
         current_node
-            .or_else(|| (0..scores.len()).filter(can_connect).min_by(|a, b| self.compare_nodes(*a, *b, &scores, None)))
+            .or_else(|| scores.indexes().filter(can_connect).min_by(|a, b| self.compare_nodes(*a, *b, &scores, None)))
     }
 
-    fn instance_reason(&self, first_member: usize, number: u32, node: usize) -> Reason {
+    fn instance_reason(&self, first_member: ResourceIdx, number: u32, node: NodeIdx) -> Reason {
         let claims = &self.ctx.resources[first_member].claims;
         match claims.iter().find(|live_claim| live_claim.key.instance.number == Some(number)) {
             None => Reason::Placed,
@@ -379,11 +385,11 @@ impl Placer<'_, '_> {
     }
 
     /// Copies with a claim, or with an assignment but no claim yet. One entry per number.
-    fn existing_instances(&self, clone: usize) -> Vec<ExistingInstance> {
+    fn existing_instances(&self, clone: CloneIdx) -> Vec<ExistingInstance> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
         let mut existing: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
-        let is_remote_connection = |member: usize, live_claim: &LiveClaim<'_>| {
+        let is_remote_connection = |member: ResourceIdx, live_claim: &LiveClaim<'_>| {
             let claims =
                 clone_info.members.iter().flat_map(|sibling| ctx.claims_of(*sibling, live_claim.key.instance.number));
             Some(member) == clone_info.connection && claims.into_iter().any(|other| other.node != live_claim.node)
@@ -436,9 +442,9 @@ impl Placer<'_, '_> {
     }
 
     /// How many members of a pinned copy run: those with a claim, and those that may still start.
-    fn pinned_running_members(&self, clone: usize, number: u32, node: usize) -> usize {
+    fn pinned_running_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
         let members = &self.ctx.clones[clone].members;
-        let counts_as_running = |member: &&usize| {
+        let counts_as_running = |member: &&ResourceIdx| {
             let resource_info = &self.ctx.resources[**member];
             let has_claim = resource_info
                 .claims
@@ -452,7 +458,7 @@ impl Placer<'_, '_> {
         members.iter().take_while(counts_as_running).count()
     }
 
-    fn add_assigned_instances(&self, clone: usize, existing: &mut BTreeMap<u32, ExistingInstance>) {
+    fn add_assigned_instances(&self, clone: CloneIdx, existing: &mut BTreeMap<u32, ExistingInstance>) {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return };
@@ -492,30 +498,30 @@ fn unplaced_instance(number: u32, reason: Reason) -> PlacedInstance {
 
 /// How many copies each node can still take.
 struct CloneSlots {
-    free_by_node: Vec<usize>,
-    taken_by_node: Vec<usize>,
+    free_by_node: IndexVec<NodeIdx, usize>,
+    taken_by_node: IndexVec<NodeIdx, usize>,
     total_taken: usize,
     eligible_count: usize,
 }
 
 impl CloneSlots {
-    fn new(placer: &Placer<'_, '_>, clone: usize, scores: &[Score], pinned_instances: &[PlacedInstance]) -> Self {
+    fn new(placer: &Placer<'_, '_>, clone: CloneIdx, scores: &NodeScores, pinned_instances: &[PlacedInstance]) -> Self {
         let ctx: &PlanContext<'_> = placer.ctx;
         let per_node = ctx.clones[clone].max_per_node;
-        let is_eligible = |node: usize| ctx.nodes[node].is_available() && ctx.score_allows_placement(scores[node]);
+        let is_eligible = |node: NodeIdx| ctx.nodes[node].is_available() && ctx.score_allows_placement(scores[node]);
         let mut slots = Self {
-            free_by_node: (0..scores.len()).map(|node| if is_eligible(node) { per_node } else { 0 }).collect(),
-            taken_by_node: vec![0; scores.len()],
+            free_by_node: scores.indexes().map(|node| if is_eligible(node) { per_node } else { 0 }).collect(),
+            taken_by_node: IndexVec::filled(0, scores.len()),
             total_taken: 0,
-            eligible_count: (0..scores.len()).filter(|node| is_eligible(*node)).count(),
+            eligible_count: scores.indexes().filter(|node| is_eligible(*node)).count(),
         };
         pinned_instances.iter().filter_map(|instance| instance.node).for_each(|node| slots.take(node));
         slots
     }
 
     /// Excludes the nodes for which `may` is false.
-    fn retain_nodes(&mut self, is_allowed: impl Fn(usize) -> bool) {
-        for node in 0..self.free_by_node.len() {
+    fn retain_nodes(&mut self, is_allowed: impl Fn(NodeIdx) -> bool) {
+        for node in self.free_by_node.indexes() {
             if self.free_by_node[node] > 0 && !is_allowed(node) {
                 self.free_by_node[node] = 0;
                 self.eligible_count -= 1;
@@ -532,21 +538,26 @@ impl CloneSlots {
         max_instances.saturating_sub(self.total_taken).min(self.free_by_node.iter().sum())
     }
 
-    fn has_free_slot(&self, max_instances: usize, node: usize) -> bool {
+    fn has_free_slot(&self, max_instances: usize, node: NodeIdx) -> bool {
         self.total_taken < max_instances && self.free_by_node[node] > 0
     }
 
-    fn take(&mut self, node: usize) {
+    fn take(&mut self, node: NodeIdx) {
         self.free_by_node[node] = self.free_by_node[node].saturating_sub(1);
         self.taken_by_node[node] += 1;
         self.total_taken += 1;
     }
 
     /// The node for one more copy.
-    fn choose_node(&self, placer: &Placer<'_, '_>, scores: &[Score], current_node: Option<usize>) -> Option<usize> {
-        let is_candidate = |node: &usize| {
+    fn choose_node(
+        &self,
+        placer: &Placer<'_, '_>,
+        scores: &NodeScores,
+        current_node: Option<NodeIdx>,
+    ) -> Option<NodeIdx> {
+        let is_candidate = |node: &NodeIdx| {
             self.free_by_node[*node] > 0 && (!placer.uses_pacemaker_scoring() || !scores[*node].is_never())
         };
-        (0..scores.len()).filter(is_candidate).min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
+        scores.indexes().filter(is_candidate).min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
     }
 }

@@ -5,7 +5,8 @@
 //!
 //! Deliberately absent: the effect of a tie on the scores (see `placer`).
 
-use super::context::PlanContext;
+use crate::index::{ColocationIdx, IndexVec, ResourceIdx, UnitIdx};
+use crate::place::context::PlanContext;
 use hafen_model::{Influence, Role, Score, Scoring};
 
 /// A colocation between two units.
@@ -13,10 +14,10 @@ use hafen_model::{Influence, Role, Score, Scoring};
 pub struct ColocationEdge<'a> {
     /// The name of the colocation in the spec; None: a group or a container implies it.
     pub name: Option<&'a str>,
-    pub dependant: usize,
-    pub primary: usize,
+    pub dependant: UnitIdx,
+    pub primary: UnitIdx,
     /// The resource of the primary unit that must run. In a cloned group one member may be down while others run.
-    pub primary_resource: usize,
+    pub primary_resource: ResourceIdx,
     pub score: Score,
     pub dependant_role: Option<Role>,
     pub primary_role: Option<Role>,
@@ -32,7 +33,7 @@ impl<'a> PlanContext<'a> {
     /// If any member of a group is colocated with a resource, so is the first member, except with Pacemaker's scoring,
     /// which starts the members before it anywhere. A resource that is colocated with a group follows the group's last
     /// member if the colocation is mandatory, else the first one.
-    pub fn colocation_edges(&self) -> Vec<ColocationEdge<'a>> {
+    pub fn colocation_edges(&self) -> IndexVec<ColocationIdx, ColocationEdge<'a>> {
         let mut edges = Vec::new();
         for (name, colocation) in &self.spec.colocations {
             let score = colocation.strength.score(colocation.weight);
@@ -124,20 +125,19 @@ impl<'a> PlanContext<'a> {
                 });
             }
         }
-        edges
+        edges.into()
     }
 
     /// Pairs of a resource and the container that it runs inside, if they belong to different units.
-    pub fn containment_pairs(&self) -> impl Iterator<Item = (usize, usize)> {
+    pub fn containment_pairs(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
         let pairs = self
             .resources
-            .iter()
-            .enumerate()
+            .iter_enumerated()
             .filter_map(|(resource, resource_info)| Some((resource, resource_info.container?)));
         pairs.filter(|(resource, container)| self.unit_of_resource[*resource] != self.unit_of_resource[*container])
     }
 
-    fn has_influence(&self, influence: Influence, primary: usize) -> bool {
+    fn has_influence(&self, influence: Influence, primary: ResourceIdx) -> bool {
         match influence {
             Influence::Always => true,
             Influence::WhileStopped => self.resources[primary].claims.is_empty(),

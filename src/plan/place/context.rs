@@ -9,11 +9,12 @@
 //!
 //! Deliberately absent: scores and decisions. Everything here is linear in the size of its input.
 
-use super::file_sets::are_files_pending;
-use super::nodes::{
+use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::pacemaker::remote::classify_remote_nodes;
+use crate::place::file_sets::are_files_pending;
+use crate::place::nodes::{
     NodeAvailability, NodeInfo, classify_nodes, is_failure_remembered, is_override_active, mark_nodes_to_fence,
 };
-use crate::pacemaker::remote::classify_remote_nodes;
 use hafen_model::{
     AgentRef, Bundle, BundlePart, CloneSpec, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location, LogIndex,
     MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource, ResourceId, Score,
@@ -33,13 +34,13 @@ pub struct PlanContext<'a> {
     pub state: &'a State,
     /// The committed assignment, or one that the planner treats as committed.
     pub assignment: &'a BTreeMap<InstanceId, Assignment>,
-    pub nodes: Vec<NodeInfo<'a>>,
-    pub node_indexes: BTreeMap<&'a NodeId, usize>,
-    pub resources: Vec<ResourceInfo<'a>>,
-    pub resource_indexes: BTreeMap<&'a ResourceId, usize>,
-    pub clones: Vec<CloneInfo<'a>>,
-    pub units: Vec<PlacementUnit>,
-    pub unit_of_resource: Vec<usize>,
+    pub nodes: IndexVec<NodeIdx, NodeInfo<'a>>,
+    pub node_indexes: BTreeMap<&'a NodeId, NodeIdx>,
+    pub resources: IndexVec<ResourceIdx, ResourceInfo<'a>>,
+    pub resource_indexes: BTreeMap<&'a ResourceId, ResourceIdx>,
+    pub clones: IndexVec<CloneIdx, CloneInfo<'a>>,
+    pub units: IndexVec<UnitIdx, PlacementUnit>,
+    pub unit_of_resource: IndexVec<ResourceIdx, UnitIdx>,
     /// Claims on resources that are not in the spec.
     pub orphan_claims: Vec<LiveClaim<'a>>,
     /// Plan as Pacemaker does, for `transition`. A running cluster never plans like this, because it must wait for
@@ -49,7 +50,7 @@ pub struct PlanContext<'a> {
     /// At least one resource uses some of its node's capacity.
     pub uses_capacity: bool,
     /// Nodes that must be fenced because a ticket was lost, and the reason.
-    pub ticket_fence_reasons: BTreeMap<usize, String>,
+    pub ticket_fence_reasons: BTreeMap<NodeIdx, String>,
 }
 
 pub struct ResourceInfo<'a> {
@@ -58,7 +59,7 @@ pub struct ResourceInfo<'a> {
     pub group: Option<&'a ResourceId>,
     /// Index within its group, from 0.
     pub position_in_group: usize,
-    pub clone: Option<usize>,
+    pub clone: Option<CloneIdx>,
     /// Why the resource must not run at all; None: it may run.
     pub stop_reason: Option<Reason>,
     /// False: the planner leaves the resource alone.
@@ -66,9 +67,9 @@ pub struct ResourceInfo<'a> {
     /// hafen can probe and start this resource, not only plan it.
     pub is_runnable: bool,
     /// The container that this resource runs inside.
-    pub container: Option<usize>,
+    pub container: Option<ResourceIdx>,
     /// The resources that run inside this one.
-    pub contained_resources: Vec<usize>,
+    pub contained_resources: Vec<ResourceIdx>,
     /// Copies that must restart because something inside them failed.
     pub instances_to_restart: Vec<Option<u32>>,
     /// May not run on remote nodes: connections, containers of guests, fence devices.
@@ -79,15 +80,15 @@ pub struct ResourceInfo<'a> {
     pub claims: Vec<LiveClaim<'a>>,
     /// Nodes, in order, that have not reported yet whether the resource runs there. It starts nowhere before they have.
     /// A claim counts as a report.
-    pub unprobed_nodes: Vec<usize>,
+    pub unprobed_nodes: Vec<NodeIdx>,
     /// Probe results from nodes that lack the resource's agent, in order of node.
-    pub missing_agent_probes: Vec<(usize, &'a Probe)>,
+    pub missing_agent_probes: Vec<(NodeIdx, &'a Probe)>,
     /// The nodes where the manifests alone let the resource run. Computed only when needed, which is rare.
-    pub eligible_nodes: OnceCell<Vec<usize>>,
+    pub eligible_nodes: OnceCell<Vec<NodeIdx>>,
     pub file_set: Option<&'a FileSet>,
     /// [`State::next_node_for_files`], computed when needed.
     pub file_update_node: OnceCell<Option<NodeId>>,
-    pub history: Vec<(usize, &'a OpRecord)>,
+    pub history: Vec<(NodeIdx, &'a OpRecord)>,
     pub locations: Vec<(&'a str, &'a Location)>,
     pub overrides: Vec<&'a Override>,
 }
@@ -95,7 +96,7 @@ pub struct ResourceInfo<'a> {
 #[derive(Clone, Copy)]
 pub struct LiveClaim<'a> {
     pub key: &'a ClaimKey,
-    pub node: usize,
+    pub node: NodeIdx,
     pub claim: &'a Claim,
 }
 
@@ -110,7 +111,7 @@ pub struct CloneInfo<'a> {
     pub id: &'a ResourceId,
     pub spec: &'a CloneSpec,
     /// The copied resource, or the members of the copied group, in order.
-    pub members: Vec<usize>,
+    pub members: Vec<ResourceIdx>,
     pub max_instances: usize,
     pub max_per_node: usize,
     /// The clone may not be promoted, because a ticket that this requires is not held.
@@ -118,33 +119,33 @@ pub struct CloneInfo<'a> {
     /// Set if the clone represents a bundle: the bundle's name and definition.
     pub bundle: Option<(&'a ResourceId, &'a Bundle)>,
     /// Only for a bundle: `connection` leads into its containers, `inner` is the resource that runs inside them.
-    pub connection: Option<usize>,
-    pub inner_resource: Option<usize>,
+    pub connection: Option<ResourceIdx>,
+    pub inner_resource: Option<ResourceIdx>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementUnit {
-    Primitive(usize),
-    Clone(usize),
+    Primitive(ResourceIdx),
+    Clone(CloneIdx),
 }
 
 impl<'a> PlanContext<'a> {
     pub fn new(spec: &'a Spec, state: &'a State) -> Self {
         let nodes = classify_nodes(spec, state);
-        let node_indexes = nodes.iter().enumerate().map(|(index, node)| (node.id, index)).collect();
+        let node_indexes = nodes.iter_enumerated().map(|(index, node)| (node.id, index)).collect();
         let resource_indexes: BTreeMap<_, _> =
-            spec.resources.keys().enumerate().map(|(index, id)| (id, index)).collect();
+            spec.resources.keys().enumerate().map(|(index, id)| (id, ResourceIdx::new(index))).collect();
         let mut ctx = Self {
             spec,
             state,
             assignment: &state.assignment,
             nodes,
             node_indexes,
-            resources: Vec::with_capacity(spec.resources.len()),
+            resources: IndexVec::with_capacity(spec.resources.len()),
             resource_indexes,
-            clones: Vec::new(),
-            units: Vec::new(),
-            unit_of_resource: vec![0; spec.resources.len()],
+            clones: IndexVec::default(),
+            units: IndexVec::default(),
+            unit_of_resource: IndexVec::filled(UnitIdx::new(0), spec.resources.len()),
             orphan_claims: Vec::new(),
             pacemaker_preview: false,
             ticket_fence_reasons: BTreeMap::new(),
@@ -220,7 +221,7 @@ impl<'a> PlanContext<'a> {
         let node_count = self.spec.resource_nodes().count();
         for (name, clone) in &self.spec.clones {
             let members = self.members(&clone.resource);
-            let clone_index = self.clones.len();
+            let clone_index = CloneIdx::new(self.clones.len());
             let bundle = self.spec.bundles.get_key_value(name);
             for &member in &members {
                 self.resources[member].clone = Some(clone_index);
@@ -247,22 +248,21 @@ impl<'a> PlanContext<'a> {
                 inner_resource,
             });
         }
-        for clone in 0..self.clones.len() {
-            for &member in &self.clones[clone].members {
-                self.unit_of_resource[member] = self.units.len();
+        for (clone, clone_info) in self.clones.iter_enumerated() {
+            let unit = self.units.push(PlacementUnit::Clone(clone));
+            for &member in &clone_info.members {
+                self.unit_of_resource[member] = unit;
             }
-            self.units.push(PlacementUnit::Clone(clone));
         }
-        for resource in 0..self.resources.len() {
-            if self.resources[resource].clone.is_none() {
-                self.unit_of_resource[resource] = self.units.len();
-                self.units.push(PlacementUnit::Primitive(resource));
+        for (resource, resource_info) in self.resources.iter_enumerated() {
+            if resource_info.clone.is_none() {
+                self.unit_of_resource[resource] = self.units.push(PlacementUnit::Primitive(resource));
             }
         }
     }
 
     fn add_claims(&mut self) {
-        let resource_ids: Vec<&ResourceId> = self.spec.resources.keys().collect();
+        let resource_ids: IndexVec<ResourceIdx, &ResourceId> = self.spec.resources.keys().collect();
         let mut cursor = SortedNameCursor::new(&resource_ids);
         for (key, claim) in &self.state.claims {
             let Some(&node) = self.node_indexes.get(&key.node) else { continue };
@@ -294,11 +294,12 @@ impl<'a> PlanContext<'a> {
         let must_probe = |node_info: &NodeInfo<'_>| {
             node_info.can_run_resources && node_info.availability != NodeAvailability::Absent
         };
-        let must_probe: Vec<bool> = self.nodes.iter().map(must_probe).collect();
-        let boots: Vec<_> = self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
-        let node_ids: Vec<&NodeId> = self.nodes.iter().map(|node| node.id).collect();
+        let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(must_probe).collect();
+        let boots: IndexVec<NodeIdx, _> =
+            self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
+        let node_ids: IndexVec<NodeIdx, &NodeId> = self.nodes.iter().map(|node| node.id).collect();
         let mut probes = self.state.probes.iter().peekable();
-        let mut has_reported = vec![false; node_ids.len()];
+        let mut has_reported = IndexVec::filled(false, node_ids.len());
         for resource_info in &mut self.resources {
             has_reported.fill(false);
             let mut node_cursor = SortedNameCursor::new(&node_ids);
@@ -322,7 +323,7 @@ impl<'a> PlanContext<'a> {
                 continue;
             }
             resource_info.unprobed_nodes =
-                (0..node_ids.len()).filter(|node| must_probe[*node] && !has_reported[*node]).collect();
+                node_ids.indexes().filter(|node| must_probe[*node] && !has_reported[*node]).collect();
         }
     }
 
@@ -351,7 +352,7 @@ impl<'a> PlanContext<'a> {
 
     /// Finds the connections and containers of remote nodes, and marks the resources that may not run on such nodes.
     fn add_remote_access(&mut self) {
-        for resource in 0..self.resources.len() {
+        for resource in self.resources.indexes() {
             if let Some(container) = self.resources[resource].container {
                 self.resources[container].contained_resources.push(resource);
             }
@@ -374,7 +375,7 @@ impl<'a> PlanContext<'a> {
         if !self.state.without_quorum {
             return;
         }
-        for resource in 0..self.resources.len() {
+        for resource in self.resources.indexes() {
             let is_promotable = self.is_promotable(resource);
             let resource_info = &mut self.resources[resource];
             let needs_quorum = resource_info.spec.requires != Requires::Nothing;
@@ -389,7 +390,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether the lost quorum forbids to start or promote instances of this resource.
-    pub fn is_frozen(&self, resource: usize) -> bool {
+    pub fn is_frozen(&self, resource: ResourceIdx) -> bool {
         let spec = self.resources[resource].spec;
         let policy_freezes = match spec.quorum_loss {
             QuorumLoss::Freeze => true,
@@ -419,7 +420,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The primitives behind the name of a resource, group or clone, in order. Empty for an unknown name.
-    pub fn members(&self, name: &ResourceId) -> Vec<usize> {
+    pub fn members(&self, name: &ResourceId) -> Vec<ResourceIdx> {
         let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
         match self.spec.groups.get(name) {
             Some(group) => {
@@ -429,17 +430,21 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    pub fn first_member_of(&self, name: &ResourceId) -> Option<usize> {
+    pub fn first_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
         self.pick_member(name, |members| members.iter().find_map(|member| self.resource_indexes.get(member).copied()))
     }
 
-    pub fn last_member_of(&self, name: &ResourceId) -> Option<usize> {
+    pub fn last_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
         self.pick_member(name, |members| {
             members.iter().rev().find_map(|member| self.resource_indexes.get(member).copied())
         })
     }
 
-    fn pick_member(&self, name: &ResourceId, pick: impl Fn(&[ResourceId]) -> Option<usize>) -> Option<usize> {
+    fn pick_member(
+        &self,
+        name: &ResourceId,
+        pick: impl Fn(&[ResourceId]) -> Option<ResourceIdx>,
+    ) -> Option<ResourceIdx> {
         let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
         match self.spec.groups.get(name) {
             Some(group) => pick(&group.members),
@@ -447,7 +452,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    pub fn members_of_unit(&self, unit: usize) -> Vec<usize> {
+    pub fn members_of_unit(&self, unit: UnitIdx) -> Vec<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => vec![resource],
             PlacementUnit::Clone(clone) => self.clones[clone].members.clone(),
@@ -456,7 +461,7 @@ impl<'a> PlanContext<'a> {
 
     /// The position of a unit among units of the same priority: the position of its document, or of its group's or
     /// clone's document.
-    pub fn document_rank(&self, unit: usize) -> (u32, usize) {
+    pub fn document_rank(&self, unit: UnitIdx) -> (u32, usize) {
         match self.units[unit] {
             PlacementUnit::Clone(clone) => (self.clones[clone].spec.rank, 0),
             PlacementUnit::Primitive(resource) => {
@@ -469,14 +474,14 @@ impl<'a> PlanContext<'a> {
     }
 
     /// The priority of a resource. A group is placed as one, so its first member's priority counts for all members.
-    pub fn priority(&self, resource: usize) -> i32 {
+    pub fn priority(&self, resource: ResourceIdx) -> i32 {
         let first_member = self.resources[resource].group.and_then(|group| self.first_member_of(group));
         self.resources[first_member.unwrap_or(resource)].spec.priority
     }
 
     /// A node's label as rules and colocations see it. An attribute set by an agent overrides the label in the node's
     /// document.
-    pub fn label(&self, node: usize, name: &str) -> Option<&'a str> {
+    pub fn label(&self, node: NodeIdx, name: &str) -> Option<&'a str> {
         let node_info = &self.nodes[node];
         match name {
             "#uname" => return Some(node_info.id.as_str()),
@@ -499,7 +504,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether a location constraint selects a node: by name and labels and, in rules, by attributes and the time.
-    pub fn location_selects(&self, location: &Location, node: usize, labels: &BTreeMap<String, String>) -> bool {
+    pub fn location_selects(&self, location: &Location, node: NodeIdx, labels: &BTreeMap<String, String>) -> bool {
         location.nodes.matches(self.nodes[node].id, labels, &|name| self.label(node, name), self.now_secs())
     }
 
@@ -508,23 +513,23 @@ impl<'a> PlanContext<'a> {
         (self.state.now_ms / 1000) as i64
     }
 
-    pub fn is_failure_remembered(&self, resource: usize, record: &OpRecord) -> bool {
+    pub fn is_failure_remembered(&self, resource: ResourceIdx, record: &OpRecord) -> bool {
         is_failure_remembered(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
     }
 
     /// The only instance of a resource that is not cloned.
-    pub fn primitive_instance(&self, resource: usize) -> InstanceId {
+    pub fn primitive_instance(&self, resource: ResourceIdx) -> InstanceId {
         InstanceId { resource: self.resources[resource].id.clone(), number: None }
     }
 
     /// The instance name under which a node is probed for a resource. For a clone it is copy 0.
-    pub fn probe_instance(&self, resource: usize) -> InstanceId {
+    pub fn probe_instance(&self, resource: ResourceIdx) -> InstanceId {
         let number = self.resources[resource].clone.map(|_| 0);
         InstanceId { resource: self.resources[resource].id.clone(), number }
     }
 
     /// The claims of one copy.
-    pub fn claims_of(&self, resource: usize, number: Option<u32>) -> &[LiveClaim<'a>] {
+    pub fn claims_of(&self, resource: ResourceIdx, number: Option<u32>) -> &[LiveClaim<'a>] {
         let claims = &self.resources[resource].claims;
         let start = claims.partition_point(|live_claim| live_claim.key.instance.number < number);
         let count = claims[start..].partition_point(|live_claim| live_claim.key.instance.number == number);
@@ -532,7 +537,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether a claim was started with the parameters of the current definition.
-    pub fn has_current_definition(&self, resource: usize, claim: &Claim) -> bool {
+    pub fn has_current_definition(&self, resource: ResourceIdx, claim: &Claim) -> bool {
         let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return true };
         claimed_definition.resource.has_same_agent_and_params(self.resources[resource].spec)
             && self.agrees_on_promotable(resource, claimed_definition)
@@ -540,14 +545,14 @@ impl<'a> PlanContext<'a> {
 
     /// Whether a claim and the current definition agree on being promotable. A copy started as not promotable can never
     /// be promoted, nor the other way round.
-    fn agrees_on_promotable(&self, resource: usize, claimed_definition: &InstanceDefinition) -> bool {
+    fn agrees_on_promotable(&self, resource: ResourceIdx, claimed_definition: &InstanceDefinition) -> bool {
         let was_promotable = claimed_definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
         self.pacemaker_preview
             || was_promotable.is_none_or(|was_promotable| was_promotable == self.is_promotable(resource))
     }
 
     /// A live migration that has begun and not ended: from which node, to which node.
-    pub fn active_migration(&self, resource: usize) -> Option<(usize, usize)> {
+    pub fn active_migration(&self, resource: ResourceIdx) -> Option<(NodeIdx, NodeIdx)> {
         let claims = &self.resources[resource].claims;
         // A failed migration ends on both nodes. Pacemaker (`outline`) continues it.
         let is_usable = |live_claim: &&LiveClaim<'_>| self.pacemaker_preview || live_claim.claim.failure.is_none();
@@ -563,7 +568,7 @@ impl<'a> PlanContext<'a> {
 
     /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
     /// about to end. Pacemaker (`outline`) counts them.
-    pub fn is_multiply_active(&self, resource: usize) -> bool {
+    pub fn is_multiply_active(&self, resource: ResourceIdx) -> bool {
         let is_active = |live_claim: &&LiveClaim<'_>| match self.pacemaker_preview {
             true => live_claim.claim.phase != Phase::Stopping,
             false => !live_claim.is_ending(),
@@ -576,7 +581,7 @@ impl<'a> PlanContext<'a> {
 
     /// The node where a resource runs without being assigned there, if the drift policy is to report this and not to
     /// correct it. A resource that runs nowhere else, and may run, is adopted there instead.
-    pub fn drifted_node(&self, resource: usize) -> Option<usize> {
+    pub fn drifted_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.spec.cluster.drift_policy == DriftPolicy::Correct
             || resource_info.clone.is_some()
@@ -595,7 +600,7 @@ impl<'a> PlanContext<'a> {
 
     /// Whether maintenance on one node protects the resource on all nodes. Pacemaker (`outline`) then leaves a resource
     /// that is active more than once alone everywhere.
-    pub fn is_frozen_by_maintenance(&self, resource: usize) -> bool {
+    pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.resources[resource];
         self.pacemaker_preview
             && resource_info.clone.is_none()
@@ -611,14 +616,14 @@ impl<'a> PlanContext<'a> {
     }
 
     /// When a release showed that a resource had stopped on a node. None: it did not stop there since the node booted.
-    pub fn stopped_at(&self, resource: usize, node: usize) -> Option<LogIndex> {
+    pub fn stopped_at(&self, resource: ResourceIdx, node: NodeIdx) -> Option<LogIndex> {
         let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
         self.state.probes.get(&key).filter(|probe| probe.is_release()).map(|probe| probe.at)
     }
 
     /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
     /// does the target of a migration in an outline, whose claims have no age.
-    pub fn current_node(&self, resource: usize) -> Option<usize> {
+    pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let is_migration_target =
             |live_claim: &LiveClaim<'_>| self.pacemaker_preview && live_claim.claim.phase == Phase::MigratingFrom;
         let sort_key = |live_claim: &&LiveClaim<'_>| {
@@ -628,7 +633,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether a running instance can take over the changed definition by a reload, without a restart.
-    pub fn can_reload(&self, resource: usize, claim: &Claim) -> bool {
+    pub fn can_reload(&self, resource: ResourceIdx, claim: &Claim) -> bool {
         let claimed_definition = self.state.definitions.get(&claim.definition);
         let claimed_definition =
             claimed_definition.filter(|claimed_definition| self.agrees_on_promotable(resource, claimed_definition));
@@ -638,34 +643,34 @@ impl<'a> PlanContext<'a> {
         self.state.feature_level >= RELOAD_LEVEL && reload.is_some()
     }
 
-    pub fn is_promotable(&self, resource: usize) -> bool {
+    pub fn is_promotable(&self, resource: ResourceIdx) -> bool {
         self.resources[resource].clone.is_some_and(|clone| self.clones[clone].spec.promotable.is_some())
     }
 
     /// The member of a group that an order constraint binds. A group has started when its last member has, and has
     /// stopped when its first member has.
-    pub fn ordered_member(&self, name: &ResourceId, action: OrderAction, is_first: bool) -> Option<usize> {
+    pub fn ordered_member(&self, name: &ResourceId, action: OrderAction, is_first: bool) -> Option<ResourceIdx> {
         let is_start_or_promote = matches!(action, OrderAction::Start | OrderAction::Promote);
         if is_first == is_start_or_promote { self.last_member_of(name) } else { self.first_member_of(name) }
     }
 }
 
 /// Finds names in a sorted list. Callers must look them up in the same order.
-struct SortedNameCursor<'c, T> {
-    names: &'c [&'c T],
+struct SortedNameCursor<'c, I, T> {
+    names: &'c IndexVec<I, &'c T>,
     position: usize,
 }
 
-impl<'c, T: Ord> SortedNameCursor<'c, T> {
-    fn new(names: &'c [&'c T]) -> Self {
+impl<'c, I: Idx, T: Ord> SortedNameCursor<'c, I, T> {
+    fn new(names: &'c IndexVec<I, &'c T>) -> Self {
         Self { names, position: 0 }
     }
 
-    fn find(&mut self, name: &T) -> Option<usize> {
-        while let Some(next_name) = self.names.get(self.position) {
+    fn find(&mut self, name: &T) -> Option<I> {
+        while let Some(next_name) = self.names.get(I::new(self.position)) {
             match (*next_name).cmp(name) {
                 Ordering::Less => self.position += 1,
-                Ordering::Equal => return Some(self.position),
+                Ordering::Equal => return Some(I::new(self.position)),
                 Ordering::Greater => return None,
             }
         }

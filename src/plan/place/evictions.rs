@@ -8,11 +8,12 @@
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then makes room on one node
 //! at a time.
 
-use super::context::PlanContext;
-use super::order_edges::OrderEdge;
-use super::placer::Placer;
-use super::requirements::enforce_requirements;
-use super::reservations::{CapacityAmounts, Reservation, add_amounts};
+use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::place::context::PlanContext;
+use crate::place::order_edges::OrderEdge;
+use crate::place::placer::Placer;
+use crate::place::requirements::enforce_requirements;
+use crate::place::reservations::{CapacityAmounts, Reservation, add_amounts};
 use hafen_model::Scoring;
 use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
@@ -27,7 +28,7 @@ const MAX_REPEATS: usize = 8;
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
-    traced_unit: Option<usize>,
+    traced_unit: Option<UnitIdx>,
 ) -> Placer<'w, 'a> {
     let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIES };
     let placer = Placer::new(ctx, traced_unit);
@@ -60,7 +61,7 @@ pub fn solve_placement<'w, 'a>(
 struct EvictionSearch<'w, 'a, 'l> {
     ctx: &'w PlanContext<'a>,
     orderings: &'l [OrderEdge],
-    traced_unit: Option<usize>,
+    traced_unit: Option<UnitIdx>,
     tries_left: usize,
 }
 
@@ -125,9 +126,9 @@ impl Eviction {
 
 impl<'a> Placer<'_, 'a> {
     /// The units that lack nothing but room and need it now, the most important one first.
-    fn units_lacking_capacity(&self) -> Vec<usize> {
+    fn units_lacking_capacity(&self) -> Vec<UnitIdx> {
         let ctx = self.ctx;
-        let mut first_members: Vec<usize> =
+        let mut first_members: Vec<ResourceIdx> =
             self.lacking_capacity.keys().filter_map(|unit| self.first_member_of_unit(*unit)).collect();
         first_members.retain(|first_member| !ctx.awaits_fencing(*first_member));
         first_members.sort_by_key(|first_member| {
@@ -137,13 +138,14 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// The ways to make room for a unit on one node, those with the fewest leaving instances first.
-    fn evictions_for(&self, unit: usize, placed_reservations: &[Reservation]) -> Vec<Eviction> {
+    fn evictions_for(&self, unit: UnitIdx, placed_reservations: &[Reservation]) -> Vec<Eviction> {
         let ctx = self.ctx;
         let Some(priority) = self.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
             return Vec::new();
         };
         let colocated_units = self.colocated_units(unit, false);
-        let members: BTreeSet<usize> = colocated_units.iter().flat_map(|unit| ctx.members_of_unit(*unit)).collect();
+        let members: BTreeSet<ResourceIdx> =
+            colocated_units.iter().flat_map(|unit| ctx.members_of_unit(*unit)).collect();
         let mut evictions = Vec::new();
         for &node in self.lacking_capacity.get(&unit).into_iter().flatten() {
             let mut arriving: Vec<Reservation> =
@@ -175,7 +177,7 @@ impl<'a> Placer<'_, 'a> {
         &self,
         movable: &[Reservation],
         demand: &CapacityAmounts<'a>,
-        node: usize,
+        node: NodeIdx,
     ) -> Vec<Vec<Reservation>> {
         let ctx = self.ctx;
         let mut selections = Vec::new();
@@ -209,7 +211,7 @@ impl<'a> Placer<'_, 'a> {
         if is_pinned || ctx.resources[resource].spec.utilization.is_empty() || ctx.priority(resource) > priority {
             return false;
         }
-        let mut other_nodes = (0..ctx.nodes.len()).filter(|other| *other != node);
+        let mut other_nodes = ctx.nodes.indexes().filter(|other| *other != node);
         ctx.priority(resource) < priority
             || other_nodes.any(|other| {
                 !self.base_scores[resource].scores[other].is_never() && self.has_capacity_for(resource, other)
@@ -220,7 +222,7 @@ impl<'a> Placer<'_, 'a> {
     fn count_by_priority(&self) -> BTreeMap<i32, usize> {
         let ctx = self.ctx;
         let mut counts: BTreeMap<i32, usize> =
-            (0..ctx.resources.len()).map(|resource| (ctx.priority(resource), 0)).collect();
+            ctx.resources.indexes().map(|resource| (ctx.priority(resource), 0)).collect();
         for Reservation { resource, node } in self.placed_reservations() {
             if !ctx.awaits_fencing(resource) || ctx.runs_on(resource, node) {
                 *counts.entry(ctx.priority(resource)).or_default() += 1;
@@ -243,13 +245,14 @@ impl<'a> Placer<'_, 'a> {
             return false;
         };
         let (new_counts, old_counts) = (self.count_by_resource(), other.count_by_resource());
-        let mut stopped = (0..new_counts.len())
+        let mut stopped = new_counts
+            .indexes()
             .filter(|resource| new_counts[*resource] < old_counts[*resource] && other.keeps_running(*resource));
         self.places_more_than(other) && stopped.all(|resource| self.ctx.priority(resource) < *gained_priority)
     }
 
-    fn count_by_resource(&self) -> Vec<usize> {
-        let mut counts = vec![0; self.ctx.resources.len()];
+    fn count_by_resource(&self) -> IndexVec<ResourceIdx, usize> {
+        let mut counts = IndexVec::filled(0, self.ctx.resources.len());
         for Reservation { resource, .. } in self.placed_reservations() {
             counts[resource] += 1;
         }
@@ -257,7 +260,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Whether an instance of the resource goes on running where it is.
-    fn keeps_running(&self, resource: usize) -> bool {
+    fn keeps_running(&self, resource: ResourceIdx) -> bool {
         let mut nodes =
             self.placements[self.ctx.unit_of_resource[resource]].iter().flatten().filter_map(|instance| instance.node);
         nodes.any(|node| self.ctx.runs_on(resource, node))

@@ -13,10 +13,11 @@
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
 
-use super::context::PlanContext;
-use super::nodes::{FenceMethod, NodeAvailability, is_watchdog};
-use super::score::has_other_eligible_node;
 use crate::Verdict;
+use crate::index::{IndexVec, NodeIdx, ResourceIdx};
+use crate::place::context::PlanContext;
+use crate::place::nodes::{FenceMethod, NodeAvailability, is_watchdog};
+use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::{
     AssignedPlacement, ClaimKey, FenceAttempt, FenceOutcome, OverrideKind, OverrideScope, PAUSE_BETWEEN_CYCLES_MS,
@@ -45,13 +46,14 @@ pub fn decide_fencing(
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> Vec<FenceDecision> {
     let is_fenceable =
-        |node: &usize| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
-    if !(0..ctx.nodes.len()).any(|node| is_fenceable(&node)) {
+        |node: &NodeIdx| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
+    if !ctx.nodes.indexes().any(|node| is_fenceable(&node)) {
         return Vec::new();
     }
     let dependencies = NodeDependencies::new(ctx, placements);
     let doubtful_devices = DoubtfulDevices::new(ctx);
-    (0..ctx.nodes.len())
+    ctx.nodes
+        .indexes()
         .filter(is_fenceable)
         .filter_map(|node| {
             next_attempt(ctx, &dependencies, &doubtful_devices, node, fencing_reason(ctx, &dependencies, node)?)
@@ -80,12 +82,13 @@ pub fn nodes_to_fence(
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
     let is_fenceable =
-        |node: &usize| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
-    if !(0..ctx.nodes.len()).any(|node| is_fenceable(&node)) {
+        |node: &NodeIdx| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
+    if !ctx.nodes.indexes().any(|node| is_fenceable(&node)) {
         return BTreeSet::new();
     }
     let dependencies = NodeDependencies::new(ctx, placements);
-    (0..ctx.nodes.len())
+    ctx.nodes
+        .indexes()
         .filter(is_fenceable)
         .filter(|node| fencing_reason(ctx, &dependencies, *node).is_some())
         .map(|node| ctx.nodes[node].id.clone())
@@ -97,37 +100,37 @@ pub fn awaited_nodes(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
-    let is_silent = |node: &usize| ctx.nodes[*node].availability == NodeAvailability::Suspect;
-    if !(0..ctx.nodes.len()).any(|node| is_silent(&node)) {
+    let is_silent = |node: &NodeIdx| ctx.nodes[*node].availability == NodeAvailability::Suspect;
+    if !ctx.nodes.indexes().any(|node| is_silent(&node)) {
         return BTreeSet::new();
     }
     let dependencies = NodeDependencies::new(ctx, placements);
     // A node for which fencing was requested is awaited too, even if nothing depends on it.
-    let is_requested = |node: usize| ctx.state.fence_request_reason(ctx.nodes[node].id).is_some();
-    let is_awaited = |node: &usize| is_requested(*node) || fencing_reason(ctx, &dependencies, *node).is_some();
-    let awaited = (0..ctx.nodes.len()).filter(is_silent).filter(is_awaited);
+    let is_requested = |node: NodeIdx| ctx.state.fence_request_reason(ctx.nodes[node].id).is_some();
+    let is_awaited = |node: &NodeIdx| is_requested(*node) || fencing_reason(ctx, &dependencies, *node).is_some();
+    let awaited = ctx.nodes.indexes().filter(is_silent).filter(is_awaited);
     awaited.map(|node| ctx.nodes[node].id.clone()).collect()
 }
 
 /// What depends on each node. Collected in one pass.
 struct NodeDependencies<'a> {
     /// A claim on the node that another node could take over.
-    movable_claim: Vec<Option<&'a ClaimKey>>,
+    movable_claim: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
     /// A resource that is to start, but the node has not reported whether it runs there.
-    waiting_resource: Vec<Option<usize>>,
+    waiting_resource: IndexVec<NodeIdx, Option<ResourceIdx>>,
     /// How many claims the node holds.
-    claim_count: Vec<usize>,
+    claim_count: IndexVec<NodeIdx, usize>,
 }
 
 impl<'a> NodeDependencies<'a> {
     fn new(ctx: &PlanContext<'a>, placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>) -> Self {
         let node_count = ctx.nodes.len();
         let mut dependencies = Self {
-            movable_claim: vec![None; node_count],
-            waiting_resource: vec![None; node_count],
-            claim_count: vec![0; node_count],
+            movable_claim: IndexVec::filled(None, node_count),
+            waiting_resource: IndexVec::filled(None, node_count),
+            claim_count: IndexVec::filled(0, node_count),
         };
-        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+        for (resource, resource_info) in ctx.resources.iter_enumerated() {
             for live_claim in &resource_info.claims {
                 dependencies.claim_count[live_claim.node] += 1;
                 if dependencies.movable_claim[live_claim.node].is_none()
@@ -149,7 +152,7 @@ impl<'a> NodeDependencies<'a> {
 }
 
 /// Why a node must be proven off; None: nothing depends on it.
-fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, node: usize) -> Option<String> {
+fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, node: NodeIdx) -> Option<String> {
     let node_info = &ctx.nodes[node];
     if let Some(reason) = &node_info.fence_reason {
         return Some(reason.clone());
@@ -181,7 +184,7 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, no
 fn waiting_resources(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
-) -> BTreeSet<usize> {
+) -> BTreeSet<ResourceIdx> {
     let mut waiting = BTreeSet::new();
     for (id, assigned) in placements {
         let (Some(&resource), Some(assigned)) = (ctx.resource_indexes.get(&id.resource), assigned) else { continue };
@@ -198,7 +201,7 @@ fn next_attempt(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,
     doubtful_devices: &DoubtfulDevices,
-    node: usize,
+    node: NodeIdx,
     reason: String,
 ) -> Option<FenceDecision> {
     let node_info = &ctx.nodes[node];
@@ -293,7 +296,7 @@ fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
 }
 
 /// The verdict for instances on a node that is to be fenced.
-pub fn fencing_verdict(ctx: &PlanContext<'_>, node: usize) -> Verdict {
+pub fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
     let node_info = &ctx.nodes[node];
     let boot = node_info.state.map(|state| &state.incarnation.boot);
     let attempts =
@@ -343,11 +346,12 @@ pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
 fn choose_executor(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,
-    victim: usize,
+    victim: NodeIdx,
     failed_executor: Option<&NodeId>,
     devices: &[DeviceId],
-) -> Option<usize> {
-    (0..ctx.nodes.len())
+) -> Option<NodeIdx> {
+    ctx.nodes
+        .indexes()
         .filter(|node| *node != victim && ctx.nodes[*node].availability == NodeAvailability::Online)
         .min_by_key(|node| {
             let node_info = &ctx.nodes[*node];

@@ -1,7 +1,8 @@
 //! What files, `promoteIf`, `rejoin` and the disks of guests mean for the plan.
 
-use super::context::{LiveClaim, PlanContext};
-use super::score::ScoreSource;
+use crate::index::{NodeIdx, ResourceIdx};
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::score::ScoreSource;
 use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Scoring, Spec};
 use hafen_state::{BusyDisk, Phase, State};
 
@@ -14,7 +15,7 @@ const INVALID_FILES_SCORE: i64 = -100_000;
 
 impl<'a> PlanContext<'a> {
     /// Whether the running copy on this node takes changed files over now: true without a stop, false by a restart.
-    fn updates_files_in_place(&self, resource: usize, live_claim: &LiveClaim<'_>) -> Option<bool> {
+    fn updates_files_in_place(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<bool> {
         let resource_info = &self.resources[resource];
         let updating_node =
             resource_info.file_update_node.get_or_init(|| self.state.next_node_for_files(self.spec, resource_info.id));
@@ -22,12 +23,12 @@ impl<'a> PlanContext<'a> {
             .then(|| resource_info.file_set.is_some_and(|file_set| file_set.on_change.is_in_place()))
     }
 
-    pub fn must_reload_files(&self, resource: usize, live_claim: &LiveClaim<'_>) -> bool {
+    pub fn must_reload_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         self.updates_files_in_place(resource, live_claim) == Some(true)
     }
 
     /// Why a copy that is well must be restarted.
-    pub fn file_set_restart_reason(&self, resource: usize, live_claim: &LiveClaim<'_>) -> Option<Reason> {
+    pub fn file_set_restart_reason(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let (resource_info, claim) = (&self.resources[resource], live_claim.claim);
         let missed_promotion = || {
             self.state
@@ -50,13 +51,13 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    fn needs_rejoin(&self, resource: usize, node: &NodeId) -> bool {
+    fn needs_rejoin(&self, resource: ResourceIdx, node: &NodeId) -> bool {
         let resource_info = &self.resources[resource];
         resource_info.file_set.is_some_and(|file_set| self.state.needs_rejoin(file_set, resource_info.id, node))
     }
 
     /// How much of each kind of capacity a resource needs. A guest keeps the memory with which it was started.
-    pub fn utilization(&self, resource: usize) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
+    pub fn utilization(&self, resource: ResourceIdx) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
         let resource_info = &self.resources[resource];
         let keeps_running = || {
             resource_info
@@ -77,7 +78,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// None: nothing says that the copy on this node has the data.
-    pub fn builtin_promotion_score(&self, resource: usize, node: usize) -> Option<Score> {
+    pub fn builtin_promotion_score(&self, resource: ResourceIdx, node: NodeIdx) -> Option<Score> {
         let (resource_info, node_id) = (&self.resources[resource], self.nodes[node].id);
         let (is_primary, has_data) = match self.state.primaries.get(resource_info.id) {
             Some(primary) => (
@@ -96,13 +97,17 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Passes to the sink what speaks against starting a resource on each node.
-    pub fn visit_file_and_disk_parts(&self, resource: usize, sink: &mut impl FnMut(usize, Score, ScoreSource<'a>)) {
+    pub fn visit_file_and_disk_parts(
+        &self,
+        resource: ResourceIdx,
+        sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
+    ) {
         let resource_info = &self.resources[resource];
         // With Pacemaker's scoring a negative sum would bar the node.
         for file_set in
             self.spec.files.read_by(resource_info.id).filter(|_| self.spec.cluster.scoring == Scoring::Plain)
         {
-            for (node, node_info) in self.nodes.iter().enumerate() {
+            for (node, node_info) in self.nodes.iter_enumerated() {
                 let reason = self.state.file_error(self.spec, file_set, node_info.id);
                 if let Some(reason) =
                     reason.filter(|_| !resource_info.claims.iter().any(|live_claim| live_claim.node == node))
@@ -120,7 +125,7 @@ impl<'a> PlanContext<'a> {
             BusyDisk::BeingDestroyed(_) => true,
         };
         let busy_disk = self.state.busy_disk(self.spec, resource_info.id).filter(stays_busy);
-        for (node, node_info) in self.nodes.iter().enumerate() {
+        for (node, node_info) in self.nodes.iter_enumerated() {
             let claim = resource_info
                 .claims
                 .iter()

@@ -8,9 +8,10 @@
 //!
 //! Deliberately absent: the decision to fence a node. It needs the placement (see `fencing`).
 
-use super::context::PlanContext;
-use super::score::has_other_eligible_node;
+use crate::index::{IndexVec, NodeIdx};
 use crate::pacemaker::remote::RemoteAccess;
+use crate::place::context::PlanContext;
+use crate::place::score::has_other_eligible_node;
 use hafen_model::{DeviceId, FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
 use hafen_state::{ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,7 +82,7 @@ pub enum FenceMethod {
 }
 
 /// The classified nodes, in order of name.
-pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> Vec<NodeInfo<'a>> {
+pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> IndexVec<NodeIdx, NodeInfo<'a>> {
     let names: BTreeSet<&NodeId> = spec.nodes.keys().chain(state.nodes.keys()).collect();
     let all_in_maintenance = is_cluster_in_maintenance(state);
     let mut overrides: BTreeMap<&NodeId, Vec<&'a Override>> = BTreeMap::new();
@@ -94,7 +95,7 @@ pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> Vec<NodeInfo<'a>>
     let mut nodes: Vec<NodeInfo<'a>> =
         names.into_iter().map(|id| classify_node(spec, state, id, overrides_of(id), all_in_maintenance)).collect();
     apply_standby(spec, state, &mut nodes);
-    nodes
+    nodes.into()
 }
 
 /// Whether an override has not expired.
@@ -234,7 +235,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     }
     let fences_always = ctx.spec.cluster.fencing.when == FenceWhen::Always;
     let must_self_fence = must_fence_own_nodes(ctx);
-    for (node, node_info) in ctx.nodes.iter_mut().enumerate() {
+    for (node, node_info) in ctx.nodes.iter_enumerated_mut() {
         // A guest is not powered off: its container is restarted instead.
         let is_guest = node_info.remote_access.is_some_and(|access| access.container.is_some());
         if node_info.availability == NodeAvailability::Absent
@@ -262,7 +263,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
 
 impl PlanContext<'_> {
     /// Why a claim with this failure waits for an operator.
-    pub fn blocked_reason(&self, failure: &ClaimFailure, node: usize) -> Reason {
+    pub fn blocked_reason(&self, failure: &ClaimFailure, node: NodeIdx) -> Reason {
         let name = self.nodes[node].id;
         if failure.fence && !self.state.may_fence_for_failure(name) {
             let text = failure.text.trim_end_matches([':', ' ']);
@@ -313,10 +314,10 @@ fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
 
 /// By node: the failure for which it must be fenced. If no other node may run the resource, the resource is blocked
 /// instead.
-fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<usize, String> {
+fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> {
     let fences_always = ctx.spec.cluster.fencing.when == FenceWhen::Always;
     let mut failures = BTreeMap::new();
-    for (resource, resource_info) in ctx.resources.iter().enumerate() {
+    for (resource, resource_info) in ctx.resources.iter_enumerated() {
         for live_claim in
             resource_info.claims.iter().filter(|live_claim| !ctx.is_fixed_by_container_restart(resource, live_claim))
         {

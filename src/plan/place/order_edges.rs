@@ -7,16 +7,17 @@
 //! resource, each member waits for that resource and stops before it. A resource that must run where another one is
 //! promoted also starts after that promotion.
 
-use super::context::PlanContext;
+use crate::index::ResourceIdx;
+use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
 use hafen_state::SECTIONS_LEVEL;
 use std::collections::BTreeSet;
 
 #[derive(Debug, Clone, Copy)]
 pub struct OrderEdge {
-    pub first: usize,
+    pub first: ResourceIdx,
     pub first_action: OrderAction,
-    pub then: usize,
+    pub then: ResourceIdx,
     pub then_action: OrderAction,
     pub strength: OrderStrength,
     pub symmetric: bool,
@@ -135,7 +136,7 @@ fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>)
 }
 
 /// Whether `what` is ordered after `other`, directly or through other resources.
-fn comes_after(orderings: &[OrderEdge], resource: usize, predecessor: usize) -> bool {
+fn comes_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: ResourceIdx) -> bool {
     let (mut visited, mut queue) = (BTreeSet::from([resource]), vec![resource]);
     while let Some(then) = queue.pop() {
         let incoming = orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
@@ -204,7 +205,7 @@ pub fn requirement_sets(orderings: &[OrderEdge]) -> Vec<Vec<&OrderEdge>> {
     sets
 }
 
-fn pairing_of(ctx: &PlanContext<'_>, first: usize, then: usize) -> InstancePairing {
+fn pairing_of(ctx: &PlanContext<'_>, first: ResourceIdx, then: ResourceIdx) -> InstancePairing {
     match (ctx.resources[first].clone, ctx.resources[then].clone) {
         (Some(a), Some(b)) if a == b => InstancePairing::SameInstance,
         // The setting of the dependant counts (Pacemaker Explained, "interleave").
@@ -216,14 +217,15 @@ fn pairing_of(ctx: &PlanContext<'_>, first: usize, then: usize) -> InstancePairi
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::index::Idx;
 
     /// Resource 0 or 1 must run before the members 2 and 3 of a group.
     #[test]
     fn each_group_member_gets_its_own_set_of_alternatives() {
         let edge = |first, then| OrderEdge {
-            first,
+            first: ResourceIdx::new(first),
             first_action: OrderAction::Start,
-            then,
+            then: ResourceIdx::new(then),
             then_action: OrderAction::Start,
             strength: OrderStrength::Required,
             symmetric: true,
@@ -235,7 +237,7 @@ mod tests {
         let orderings = [edge(0, 2), edge(0, 3), edge(1, 2), edge(1, 3)];
         let sets: Vec<Vec<(usize, usize)>> = requirement_sets(&orderings)
             .iter()
-            .map(|set| set.iter().map(|ordering| (ordering.first, ordering.then)).collect())
+            .map(|set| set.iter().map(|ordering| (ordering.first.index(), ordering.then.index())).collect())
             .collect();
         assert_eq!(sets, [[(0, 2), (1, 2)], [(0, 3), (1, 3)]]);
     }

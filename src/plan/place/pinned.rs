@@ -7,10 +7,11 @@
 //! Input: the claims of a plain resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
 //! scores decide.
 
-use super::context::{LiveClaim, PlanContext, ResourceInfo};
-use super::nodes::{FenceMethod, UnavailableReason};
-use super::placer::{PlacedInstance, Placer};
-use super::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};
+use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
+use crate::place::nodes::{FenceMethod, UnavailableReason};
+use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};
 use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Role, Score};
 use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 
@@ -25,7 +26,7 @@ impl ResourceInfo<'_> {
 impl PlanContext<'_> {
     /// Whether to ignore a ban that comes only from a failed live migration. It is ignored if the resource runs on no
     /// other node, because a failed migration is no reason to leave a resource stopped.
-    pub fn is_ban_waived(&self, resource: usize, node: usize, source: &ScoreSource<'_>) -> bool {
+    pub fn is_ban_waived(&self, resource: ResourceIdx, node: NodeIdx, source: &ScoreSource<'_>) -> bool {
         let resource_info = &self.resources[resource];
         let had_failed_migration = || {
             resource_info.history.iter().any(|(record_node, record)| *record_node == node && record.is_migration_ban())
@@ -46,7 +47,7 @@ impl PlanContext<'_> {
     ///
     /// Of several claims, the one that runs counts while the others end. A node where the resource failed to start or
     /// to arrive never was its home: then home is the node where it was stopped for that move.
-    fn effective_current_node(&self, resource: usize) -> Option<usize> {
+    fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.state.feature_level < SECTIONS_LEVEL
             || self.pacemaker_preview
@@ -61,12 +62,11 @@ impl PlanContext<'_> {
                 if only_claim.claim.failure.as_ref().is_some_and(|failure| is_start_or_arrival(failure.action)) =>
             {
                 // A node where its last start failed too is not its home.
-                let ran_cleanly = |node: usize| {
+                let ran_cleanly = |node: NodeIdx| {
                     let mut records = resource_info.history.iter().filter(|(record_node, _)| *record_node == node);
                     records.any(|(_, record)| record.fail_count == 0 && record.last_status == ExecStatus::Exited(0))
                 };
-                let previous_nodes =
-                    (0..self.nodes.len()).filter(|node| *node != only_claim.node && ran_cleanly(*node));
+                let previous_nodes = self.nodes.indexes().filter(|node| *node != only_claim.node && ran_cleanly(*node));
                 previous_nodes
                     .filter_map(|node| Some((self.stopped_at(resource, node)?, node)))
                     .max()
@@ -89,7 +89,7 @@ impl PlanContext<'_> {
 
 impl Placer<'_, '_> {
     /// Keeps a plain resource where it is if it may not be touched.
-    pub fn pinned_placement(&self, resource: usize) -> Option<PlacedInstance> {
+    pub fn pinned_placement(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
         let pinned_at = |node, reason| PlacedInstance {
             number: None,
@@ -126,7 +126,7 @@ impl Placer<'_, '_> {
 
     /// Whether the resource has left this claim's node, or is leaving it, by live migration. Its home is then the node
     /// where it arrives.
-    fn is_migrating_away(&self, resource: usize, live_claim: &LiveClaim<'_>) -> bool {
+    fn is_migrating_away(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let is_arrival = |other: &LiveClaim<'_>| {
             let is_healthy = other.claim.failure.is_none() && !self.ctx.nodes[other.node].is_unclean();
             let has_arrived = matches!(other.claim.phase, Phase::Running | Phase::MigratingFrom);
@@ -140,10 +140,10 @@ impl Placer<'_, '_> {
     /// A resource's own scores, with its stickiness on its home node, and that node.
     pub fn stick_to_current_node(
         &mut self,
-        unit: usize,
-        resource: usize,
-        own_scores: Vec<Score>,
-    ) -> (Vec<Score>, Option<usize>) {
+        unit: UnitIdx,
+        resource: ResourceIdx,
+        own_scores: NodeScores,
+    ) -> (NodeScores, Option<NodeIdx>) {
         let ctx = self.ctx;
         let stuck_to_node = sticky_node(ctx, resource);
         let Some(current_node) =
@@ -152,7 +152,7 @@ impl Placer<'_, '_> {
             return (own_scores, stuck_to_node.or_else(|| ctx.current_node(resource)));
         };
         let stickiness = Score::new(i64::from(ctx.resources[resource].spec.stickiness));
-        let mut deltas = vec![Score::ZERO; own_scores.len()];
+        let mut deltas = NodeScores::filled(Score::ZERO, own_scores.len());
         deltas[current_node] = stickiness;
         if let Some(stuck_to_node) = stuck_to_node {
             deltas[stuck_to_node] = -stickiness;
@@ -162,11 +162,11 @@ impl Placer<'_, '_> {
     }
 
     /// The scores without the bans that `is_ban_waived` ignores; None: there is no such ban.
-    pub fn scores_without_waived_bans(&self, resource: usize) -> Option<Vec<Score>> {
+    pub fn scores_without_waived_bans(&self, resource: ResourceIdx) -> Option<NodeScores> {
         if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
         }
-        let mut scores = vec![Score::ZERO; self.ctx.nodes.len()];
+        let mut scores = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
         let mut has_waived_ban = false;
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| match self
             .ctx
@@ -180,7 +180,7 @@ impl Placer<'_, '_> {
 
     /// Keeps a resource running where it is until the next try of a failed live migration, although it should leave.
     /// Called if no other node can take it now. Does not apply if its node goes down.
-    pub fn pin_until_migration_retry(&self, resource: usize) -> Option<PlacedInstance> {
+    pub fn pin_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
         let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
         let node_info = &self.ctx.nodes[live_claim.node];
@@ -205,7 +205,7 @@ impl Placer<'_, '_> {
     }
 
     /// Keeps a copy in place if nothing can end its claim now.
-    pub fn pin_for_claim(&self, resource: usize, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
+    pub fn pin_for_claim(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
         let node_info = &self.ctx.nodes[live_claim.node];
         if node_info.is_unclean() && self.is_always_fenced(live_claim.node) {
             return None;
@@ -238,7 +238,7 @@ impl Placer<'_, '_> {
         })
     }
 
-    fn is_always_fenced(&self, node: usize) -> bool {
+    fn is_always_fenced(&self, node: NodeIdx) -> bool {
         let fences_always = self.ctx.spec.cluster.fencing.when == FenceWhen::Always;
         fences_always && self.ctx.nodes[node].fence_method == FenceMethod::Device
     }

@@ -15,10 +15,11 @@
 //! Deliberately absent: order constraints (see `needs`), and explanations beyond one [`Reason`] per copy (see
 //! `explain`).
 
-use super::colocations::ColocationEdge;
-use super::context::{PlacementUnit, PlanContext};
-use super::reservations::{CapacityAmounts, Reservations, add_amounts};
-use super::score::{BaseScores, ScoreSource, base_scores};
+use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::place::colocations::ColocationEdge;
+use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::reservations::{CapacityAmounts, Reservations, add_amounts};
+use crate::place::score::{BaseScores, ScoreSource, base_scores};
 use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
 use std::borrow::Cow;
 use std::cmp::Ordering;
@@ -37,7 +38,7 @@ const MAX_INDIRECT_DEPENDANTS: usize = 1_000;
 pub struct PlacedInstance {
     /// None: the unit is not a clone.
     pub number: Option<u32>,
-    pub node: Option<usize>,
+    pub node: Option<NodeIdx>,
     /// How many of the unit's members run there, counted from the first.
     pub running_members: usize,
     pub is_promoted: bool,
@@ -45,35 +46,35 @@ pub struct PlacedInstance {
     /// The copy stays as it is: it is unmanaged, blocked, or on a node that cannot be proven off.
     pub is_pinned: bool,
     /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
-    pub connection_node: Option<usize>,
+    pub connection_node: Option<NodeIdx>,
 }
 
 /// One addition to a node's score: node, amount, cause.
-pub type NodeScorePart<'a> = (usize, Score, ScoreSource<'a>);
+pub type NodeScorePart<'a> = (NodeIdx, Score, ScoreSource<'a>);
 
 /// The additions that make up one score.
 pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
 
 /// How the scores of one unit came about, besides its own parts. Recorded for `explain`.
 pub struct ScoreTrace<'a> {
-    pub unit: usize,
+    pub unit: UnitIdx,
     /// What colocated units, capacity and stickiness added.
     pub node_parts: Vec<NodeScorePart<'a>>,
     /// By the number of the copy: the parts of its promotion score.
     pub promotion_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
     /// The final scores, before a clone distributes its copies. Tests compare `explain` with them.
     #[cfg(test)]
-    pub final_scores: Vec<Score>,
+    pub final_scores: NodeScores,
 }
 
 impl ScoreTrace<'_> {
-    fn new(unit: usize) -> Self {
+    fn new(unit: UnitIdx) -> Self {
         Self {
             unit,
             node_parts: Vec::new(),
             promotion_parts: Vec::new(),
             #[cfg(test)]
-            final_scores: Vec::new(),
+            final_scores: NodeScores::default(),
         }
     }
 }
@@ -81,16 +82,16 @@ impl ScoreTrace<'_> {
 /// Limits a walk along colocations: the units on the current path, and how many more distant units may still add
 /// scores.
 pub struct ColocationWalk {
-    path: Vec<usize>,
+    path: Vec<UnitIdx>,
     indirect_budget: usize,
 }
 
 impl ColocationWalk {
-    pub fn new(unit: usize) -> Self {
+    pub fn new(unit: UnitIdx) -> Self {
         Self { path: vec![unit], indirect_budget: MAX_INDIRECT_DEPENDANTS }
     }
 
-    pub fn try_enter(&mut self, unit: usize) -> bool {
+    pub fn try_enter(&mut self, unit: UnitIdx) -> bool {
         let is_indirect = self.path.len() > 1;
         if self.path.contains(&unit)
             || self.path.len() > MAX_INFLUENCE_DEPTH
@@ -110,37 +111,38 @@ impl ColocationWalk {
 
 pub struct Placer<'w, 'a> {
     pub ctx: &'w PlanContext<'a>,
-    pub base_scores: Vec<BaseScores>,
-    pub colocations: Vec<ColocationEdge<'a>>,
+    pub base_scores: IndexVec<ResourceIdx, BaseScores>,
+    pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
     /// Indexes into `ties`, by unit, the strongest first. `with`: the unit is the dependant. `dependants`: it is the
     /// primary.
-    pub primary_edges: Vec<Vec<usize>>,
-    pub dependant_edges: Vec<Vec<usize>>,
+    pub primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
     /// By unit: how many of its ties in `with` need nothing to be placed any more.
-    resolved_edge_count: Vec<usize>,
-    pub placements: Vec<Option<Vec<PlacedInstance>>>,
+    resolved_edge_count: IndexVec<UnitIdx, usize>,
+    pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,
     /// By unit: the nodes of a clone's copies, in the order in which they were chosen.
-    pub clone_node_order: Vec<Vec<usize>>,
+    pub clone_node_order: IndexVec<UnitIdx, Vec<NodeIdx>>,
     /// By unit: the scores with which it was placed. Empty: it was not placed by its scores.
-    pub final_scores: Vec<Vec<Score>>,
+    pub final_scores: IndexVec<UnitIdx, NodeScores>,
     /// How many instances each node has got so far.
-    pub instance_counts: Vec<u32>,
-    pub used_capacity: Vec<CapacityAmounts<'a>>,
+    pub instance_counts: IndexVec<NodeIdx, u32>,
+    pub used_capacity: IndexVec<NodeIdx, CapacityAmounts<'a>>,
     pub reservations: Reservations<'a>,
     /// The units with an instance that has no node, and the nodes that would take it if they had room.
-    pub lacking_capacity: BTreeMap<usize, Vec<usize>>,
+    pub lacking_capacity: BTreeMap<UnitIdx, Vec<NodeIdx>>,
     /// The emptiest node, if no node has room for a unit together with everything that must run with it.
-    pub emptiest_node: Option<usize>,
+    pub emptiest_node: Option<NodeIdx>,
     /// Set only for `explain`.
     pub trace: Option<ScoreTrace<'a>>,
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
-    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<usize>) -> Self {
+    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
-        let (mut primary_edges, mut dependant_edges) = (vec![Vec::new(); unit_count], vec![Vec::new(); unit_count]);
-        for (edge, colocation) in colocations.iter().enumerate() {
+        let (mut primary_edges, mut dependant_edges) =
+            (IndexVec::filled(Vec::new(), unit_count), IndexVec::filled(Vec::new(), unit_count));
+        for (edge, colocation) in colocations.iter_enumerated() {
             primary_edges[colocation.dependant].push(edge);
             dependant_edges[colocation.primary].push(edge);
         }
@@ -156,7 +158,7 @@ impl<'w, 'a> Placer<'w, 'a> {
                 let colocation = &colocations[*edge];
                 let (dependant, primary) =
                     (first_member_of_unit(ctx, colocation.dependant), first_member_of_unit(ctx, colocation.primary));
-                let priority_of = |first_member: Option<usize>| {
+                let priority_of = |first_member: Option<ResourceIdx>| {
                     first_member.map(|first_member| std::cmp::Reverse(ctx.resources[first_member].spec.priority))
                 };
                 let (strength, ranks) = match ctx.spec.cluster.scoring {
@@ -178,16 +180,16 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         Self {
             ctx,
-            base_scores: (0..ctx.resources.len()).map(|resource| base_scores(ctx, resource)).collect(),
+            base_scores: ctx.resources.indexes().map(|resource| base_scores(ctx, resource)).collect(),
             colocations,
             primary_edges,
             dependant_edges,
-            resolved_edge_count: vec![0; unit_count],
-            placements: vec![None; unit_count],
-            clone_node_order: vec![Vec::new(); unit_count],
-            final_scores: vec![Vec::new(); unit_count],
-            instance_counts: vec![0; ctx.nodes.len()],
-            used_capacity: vec![BTreeMap::new(); ctx.nodes.len()],
+            resolved_edge_count: IndexVec::filled(0, unit_count),
+            placements: IndexVec::filled(None, unit_count),
+            clone_node_order: IndexVec::filled(Vec::new(), unit_count),
+            final_scores: IndexVec::filled(NodeScores::default(), unit_count),
+            instance_counts: IndexVec::filled(0, ctx.nodes.len()),
+            used_capacity: IndexVec::filled(BTreeMap::new(), ctx.nodes.len()),
             reservations: Reservations::default(),
             lacking_capacity: BTreeMap::new(),
             emptiest_node: None,
@@ -198,7 +200,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Places every unit. Connections come first, because a remote node is usable only if its connection runs.
     pub fn place_all(&mut self) {
         self.place_connections();
-        self.place_units((0..self.ctx.units.len()).collect());
+        self.place_units(self.ctx.units.indexes().collect());
     }
 
     /// Places only the connections to remote nodes, and the units that these are colocated with.
@@ -208,7 +210,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Uses a stack of its own, so that a long chain of colocations cannot overflow the call stack.
-    fn place_units(&mut self, mut units: Vec<usize>) {
+    fn place_units(&mut self, mut units: Vec<UnitIdx>) {
         let ctx = self.ctx;
         units.retain(|unit| self.placements[*unit].is_none());
         if units.is_empty() {
@@ -223,7 +225,7 @@ impl<'w, 'a> Placer<'w, 'a> {
                 first_member,
             )
         });
-        let mut visited = vec![false; ctx.units.len()];
+        let mut visited = IndexVec::filled(false, ctx.units.len());
         let mut stack = Vec::new();
         for unit in units {
             stack.push(unit);
@@ -250,10 +252,10 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Finds a unit that must be placed before this one: a unit that it is colocated with, or another member of that
     /// unit's group.
-    fn next_prerequisite(&mut self, unit: usize, visited: &[bool]) -> Option<usize> {
+    fn next_prerequisite(&mut self, unit: UnitIdx, visited: &IndexVec<UnitIdx, bool>) -> Option<UnitIdx> {
         let ctx = self.ctx;
         let own_group = self.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
-        let unvisited_unit = |primary: usize| {
+        let unvisited_unit = |primary: UnitIdx| {
             let group = match ctx.units[primary] {
                 PlacementUnit::Primitive(resource) => {
                     ctx.resources[resource].group.filter(|group| own_group != Some(*group))
@@ -261,13 +263,13 @@ impl<'w, 'a> Placer<'w, 'a> {
                 PlacementUnit::Clone(_) => None,
             };
             let Some(group) = group else { return (!visited[primary]).then_some(primary) };
-            let members: Vec<usize> =
+            let members: Vec<UnitIdx> =
                 ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
             // While a group is being placed, nothing waits for it. Otherwise its last member would be placed first.
             let is_being_placed = members.iter().any(|member| visited[*member] && self.placements[*member].is_none());
             members.into_iter().find(|member| !visited[*member]).filter(|_| !is_being_placed)
         };
-        let is_resolved = |edge: &&usize| unvisited_unit(self.colocations[**edge].primary).is_none();
+        let is_resolved = |edge: &&ColocationIdx| unvisited_unit(self.colocations[**edge].primary).is_none();
         let resolved_count = self.resolved_edge_count[unit];
         let resolved_count =
             resolved_count + self.primary_edges[unit][resolved_count..].iter().take_while(is_resolved).count();
@@ -279,11 +281,11 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// The resource that represents a unit: its first member.
-    pub fn first_member_of_unit(&self, unit: usize) -> Option<usize> {
+    pub fn first_member_of_unit(&self, unit: UnitIdx) -> Option<ResourceIdx> {
         first_member_of_unit(self.ctx, unit)
     }
 
-    fn place_primitive(&mut self, unit: usize, resource: usize) -> PlacedInstance {
+    fn place_primitive(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
         if let Some(instance) = self.pinned_placement(resource) {
             if let Some(node) = instance.node {
                 self.account_instance(resource, node);
@@ -347,7 +349,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Order: mandatory colocations before advisory ones; within each, first the units that this one is colocated with,
     /// then its dependants. Capacity comes last. With Pacemaker's scoring, strength does not matter, but the
     /// later members of a group come before advisory colocations.
-    pub fn combined_scores(&mut self, unit: usize, own_scores: Vec<Score>) -> Vec<Score> {
+    pub fn combined_scores(&mut self, unit: UnitIdx, own_scores: NodeScores) -> NodeScores {
         let mut scores = own_scores;
         let leads_group = match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource) if self.ctx.resources[resource].position_in_group == 0 => {
@@ -386,7 +388,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Adds the effect of the primaries of a unit (the units that it is colocated with), as far as they are placed.
-    pub fn add_primary_scores(&mut self, unit: usize, scores: Vec<Score>, filter: ColocationFilter) -> Vec<Score> {
+    pub fn add_primary_scores(&mut self, unit: UnitIdx, scores: NodeScores, filter: ColocationFilter) -> NodeScores {
         let mut traced_deltas = Vec::new();
         let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
         let scores = self.apply_colocations(&self.primary_edges[unit], scores, filter, &mut |colocation, deltas| {
@@ -403,11 +405,11 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Adds the effect of some ties to the scores of their dependant, and passes each addition to `sink`.
     fn apply_colocations(
         &self,
-        edges: &[usize],
-        mut scores: Vec<Score>,
+        edges: &[ColocationIdx],
+        mut scores: NodeScores,
         filter: ColocationFilter,
-        sink: &mut impl FnMut(&ColocationEdge<'a>, Vec<Score>),
-    ) -> Vec<Score> {
+        sink: &mut impl FnMut(&ColocationEdge<'a>, NodeScores),
+    ) -> NodeScores {
         for colocation in edges.iter().map(|edge| &self.colocations[*edge]) {
             // Where a copy may not be promoted, Pacemaker rather places none, if it has the choice.
             let concerns_promotion = colocation.dependant_role == Some(Role::Promoted);
@@ -441,7 +443,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// What a placed primary adds to its dependant's score, per node.
-    pub fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> Vec<Score> {
+    pub fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
         let satisfying_nodes = self.nodes_satisfying(colocation);
         let primary_is_unplaced = !satisfying_nodes.contains(&true);
         satisfying_nodes
@@ -460,7 +462,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     ///
     /// For Pacemaker, each copy of a clone counts for itself, in the order in which they were placed. A copy without a
     /// node counts against every node. An interleaved clone heeds only one of them: the copy on its best node.
-    fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &[Score]) -> Vec<Vec<Score>> {
+    fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
         let clone = match self.ctx.units[colocation.primary] {
             PlacementUnit::Clone(clone) if self.uses_pacemaker_scoring() && !colocation.score.is_infinite() => {
                 &self.ctx.clones[clone]
@@ -471,12 +473,13 @@ impl<'w, 'a> Placer<'w, 'a> {
             return vec![self.colocation_deltas(colocation)];
         }
         let satisfying_nodes = self.nodes_satisfying(colocation);
-        let deltas_for_node = |primary_node: usize| -> Vec<Score> {
-            (0..satisfying_nodes.len())
+        let deltas_for_node = |primary_node: NodeIdx| -> NodeScores {
+            satisfying_nodes
+                .indexes()
                 .map(|node| if node == primary_node { colocation.score } else { Score::ZERO })
                 .collect()
         };
-        let nodes: Vec<usize> =
+        let nodes: Vec<NodeIdx> =
             self.clone_node_order[colocation.primary].iter().copied().filter(|node| satisfying_nodes[*node]).collect();
         match self.ctx.units[colocation.dependant] {
             PlacementUnit::Clone(dependant) if self.ctx.clones[dependant].spec.interleave => {
@@ -486,7 +489,8 @@ impl<'w, 'a> Placer<'w, 'a> {
             PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => {
                 let unplaced_count =
                     if colocation.score > Score::ZERO { clone.max_instances.saturating_sub(nodes.len()) } else { 0 };
-                let penalties = std::iter::repeat_n(vec![-colocation.score; satisfying_nodes.len()], unplaced_count);
+                let penalties =
+                    std::iter::repeat_n(NodeScores::filled(-colocation.score, satisfying_nodes.len()), unplaced_count);
                 nodes.into_iter().map(deltas_for_node).chain(penalties).collect()
             }
         }
@@ -494,27 +498,28 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// The nodes that satisfy a tie: those where the primary runs or, if the tie names a label, all nodes with the same
     /// value.
-    pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> Vec<bool> {
+    pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
         let primary_nodes =
             self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
         let Some(label) = colocation.node_label else { return primary_nodes };
         // Nodes without the label count as having the same value.
-        let label_values: Vec<Option<&str>> = (0..primary_nodes.len())
+        let label_values: Vec<Option<&str>> = primary_nodes
+            .indexes()
             .filter(|node| primary_nodes[*node])
             .map(|node| self.ctx.label(node, label))
             .collect();
-        (0..primary_nodes.len()).map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
+        primary_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
     }
 
     /// What draws the promoted role to a node: the preferences of the dependants, without their dislikes.
-    pub fn promotion_attraction(&self, unit: usize) -> Vec<Score> {
-        let mut sum = vec![Score::ZERO; self.ctx.nodes.len()];
+    pub fn promotion_attraction(&self, unit: UnitIdx) -> NodeScores {
+        let mut sum = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
         for colocation in self.dependant_edges[unit]
             .iter()
             .map(|edge| self.colocations[*edge])
             .filter(|colocation| self.passes_preferences(colocation))
         {
-            let mut preferences = vec![Score::ZERO; sum.len()];
+            let mut preferences = NodeScores::filled(Score::ZERO, sum.len());
             self.add_preferences(
                 true,
                 &colocation,
@@ -528,7 +533,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Adds the preferences of a unit's dependants.
-    fn add_dependant_scores(&mut self, unit: usize, mut scores: Vec<Score>, filter: ColocationFilter) -> Vec<Score> {
+    fn add_dependant_scores(&mut self, unit: UnitIdx, mut scores: NodeScores, filter: ColocationFilter) -> NodeScores {
         let mut walk = ColocationWalk::new(unit);
         let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
         for edge in self.dependant_edges[unit].clone() {
@@ -536,12 +541,12 @@ impl<'w, 'a> Placer<'w, 'a> {
             if !filter.matches(&colocation) || (colocation.score > Score::ZERO && !self.has_node_choice(unit)) {
                 continue;
             }
-            let scores_before = if is_traced { scores.clone() } else { Vec::new() };
+            let scores_before = if is_traced { scores.clone() } else { NodeScores::default() };
             self.add_one_dependant(unit, &colocation, colocation_factor(colocation.score), &mut scores, &mut walk);
             if !is_traced {
                 continue;
             }
-            let deltas: Vec<Score> = scores
+            let deltas: NodeScores = scores
                 .iter()
                 .zip(&scores_before)
                 .map(|(new_score, old_score)| score_delta(*old_score, *new_score))
@@ -555,10 +560,10 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// by both colocations. Skips an addition that would leave no node.
     fn add_one_dependant(
         &self,
-        primary: usize,
+        primary: UnitIdx,
         colocation: &ColocationEdge<'_>,
         factor: f64,
-        scores: &mut Vec<Score>,
+        scores: &mut NodeScores,
         walk: &mut ColocationWalk,
     ) {
         // The nodes of a clone's copies are chosen already, and this only orders them (`copies`).
@@ -574,7 +579,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         only_ranks: bool,
         colocation: &ColocationEdge<'_>,
         factor: f64,
-        scores: &mut Vec<Score>,
+        scores: &mut NodeScores,
         walk: &mut ColocationWalk,
     ) {
         let is_placed = self.placements[colocation.dependant].is_some();
@@ -582,16 +587,16 @@ impl<'w, 'a> Placer<'w, 'a> {
             return;
         }
         let dependant_scores = self.dependant_base_scores(colocation.dependant);
-        let is_eligible = |node: &usize| !dependant_scores[*node].is_never() && self.ctx.nodes[*node].is_available();
+        let is_eligible = |node: &NodeIdx| !dependant_scores[*node].is_never() && self.ctx.nodes[*node].is_available();
         let is_primitive = matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_));
-        let has_one_node = is_primitive && factor < 0.0 && (0..dependant_scores.len()).filter(is_eligible).count() == 1;
+        let has_one_node = is_primitive && factor < 0.0 && dependant_scores.indexes().filter(is_eligible).count() == 1;
         let mut next_scores = scores.clone();
-        for (node, score) in next_scores.iter_mut().enumerate() {
+        for (node, score) in next_scores.iter_enumerated_mut() {
             *score += self.scale_score(self.score_by_label(colocation, &dependant_scores, node), factor, has_one_node);
         }
         // A wish may move what has a good place elsewhere, and nothing else.
-        let has_good_node = |scores: &[Score]| {
-            (0..scores.len()).any(|node| scores[node] >= Score::ZERO && self.ctx.nodes[node].is_available())
+        let has_good_node = |scores: &NodeScores| {
+            scores.indexes().any(|node| scores[node] >= Score::ZERO && self.ctx.nodes[node].is_available())
         };
         if only_ranks || has_good_node(&next_scores) || (!has_good_node(scores) && !self.uses_pacemaker_scoring()) {
             *scores = next_scores;
@@ -638,16 +643,16 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// A dependant's score for a node. If the tie names a label, the best score of all nodes with the same value.
-    pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &[Score], node: usize) -> Score {
+    pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores, node: NodeIdx) -> Score {
         let Some(label) = colocation.node_label else { return scores[node] };
         let label_value = self.ctx.label(node, label);
-        let same_label_nodes = (0..scores.len()).filter(|other| self.ctx.label(*other, label) == label_value);
+        let same_label_nodes = scores.indexes().filter(|other| self.ctx.label(*other, label) == label_value);
         same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
     }
 
     /// The scores of a dependant as its primary hears them. With Pacemaker's scoring, a dependant that waits for this
     /// primary already heeds the primaries that were placed before.
-    fn dependant_base_scores(&self, unit: usize) -> Cow<'_, [Score]> {
+    fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
         match (self.ctx.spec.cluster.scoring, self.resolved_edge_count[unit]) {
             (Scoring::Plain, _) | (Scoring::Pacemaker, 0) => own_scores,
@@ -661,12 +666,12 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// A unit's own scores. A stopped resource has no preferences: its scores are zero, except for Pacemaker.
-    pub fn unit_base_scores(&self, unit: usize) -> Cow<'_, [Score]> {
+    pub fn unit_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource)
                 if self.ctx.resources[resource].stop_reason.is_some() && !self.uses_pacemaker_scoring() =>
             {
-                Cow::Owned(vec![Score::ZERO; self.ctx.nodes.len()])
+                Cow::Owned(NodeScores::filled(Score::ZERO, self.ctx.nodes.len()))
             }
             PlacementUnit::Primitive(resource) => Cow::Borrowed(&self.base_scores[resource].scores),
             PlacementUnit::Clone(clone) => Cow::Owned(self.clone_base_scores(clone)),
@@ -674,8 +679,8 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Nodes on which a placed unit runs this resource, in this role if one is named.
-    pub fn nodes_running(&self, unit: usize, resource: usize, role: Option<Role>) -> Vec<bool> {
-        let mut runs_on_node = vec![false; self.ctx.nodes.len()];
+    pub fn nodes_running(&self, unit: UnitIdx, resource: ResourceIdx, role: Option<Role>) -> IndexVec<NodeIdx, bool> {
+        let mut runs_on_node = IndexVec::filled(false, self.ctx.nodes.len());
         let position = match self.ctx.units[unit] {
             PlacementUnit::Primitive(_) => 0,
             PlacementUnit::Clone(clone) => {
@@ -695,8 +700,9 @@ impl<'w, 'a> Placer<'w, 'a> {
         runs_on_node
     }
 
-    fn choose_node(&self, scores: &[Score], current_node: Option<usize>) -> Option<usize> {
-        let best_node = (0..scores.len())
+    fn choose_node(&self, scores: &NodeScores, current_node: Option<NodeIdx>) -> Option<NodeIdx> {
+        let best_node = scores
+            .indexes()
             .filter(|node| self.ctx.nodes[*node].is_available() && self.ctx.score_allows_placement(scores[*node]))
             .min_by(|a, b| self.compare_nodes(*a, *b, scores, current_node))?;
         if let Some(emptiest_node) =
@@ -714,7 +720,13 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Compares two nodes; the better one comes first. Criteria: score, room (only with `Balanced`), fewest instances,
     /// current node, name.
-    pub fn compare_nodes(&self, a: usize, b: usize, scores: &[Score], current_node: Option<usize>) -> Ordering {
+    pub fn compare_nodes(
+        &self,
+        a: NodeIdx,
+        b: NodeIdx,
+        scores: &NodeScores,
+        current_node: Option<NodeIdx>,
+    ) -> Ordering {
         let placement = self.ctx.spec.cluster.placement;
         let by_capacity = || match placement {
             Placement::Balanced => self.count_kinds_with_more_free(b, a).cmp(&self.count_kinds_with_more_free(a, b)),
@@ -727,7 +739,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             }
         };
         // With `Minimal`, only the score and the name count.
-        let is_not_current = |node: usize| current_node != Some(node) && placement != Placement::Minimal;
+        let is_not_current = |node: NodeIdx| current_node != Some(node) && placement != Placement::Minimal;
         scores[b]
             .cmp(&scores[a])
             .then_with(by_capacity)
@@ -736,14 +748,13 @@ impl<'w, 'a> Placer<'w, 'a> {
             .then_with(|| a.cmp(&b))
     }
 
-    pub fn has_allowed_node(&self, scores: &[Score]) -> bool {
+    pub fn has_allowed_node(&self, scores: &NodeScores) -> bool {
         scores
-            .iter()
-            .enumerate()
+            .iter_enumerated()
             .any(|(node, score)| self.ctx.score_allows_placement(*score) && self.ctx.nodes[node].is_available())
     }
 
-    pub fn account_instance(&mut self, resource: usize, node: usize) {
+    pub fn account_instance(&mut self, resource: ResourceIdx, node: NodeIdx) {
         self.instance_counts[node] += 1;
         add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
     }
@@ -755,7 +766,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Whether what attracts a unit counts. For Pacemaker it does not if a clone has a copy for each node.
-    fn has_node_choice(&self, unit: usize) -> bool {
+    fn has_node_choice(&self, unit: UnitIdx) -> bool {
         match self.ctx.units[unit] {
             PlacementUnit::Clone(clone) => !self.uses_pacemaker_scoring() || self.has_spare_nodes(clone),
             PlacementUnit::Primitive(_) => true,
@@ -763,7 +774,7 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Whether a clone has fewer copies than there are nodes.
-    pub fn has_spare_nodes(&self, clone: usize) -> bool {
+    pub fn has_spare_nodes(&self, clone: CloneIdx) -> bool {
         self.ctx.clones[clone].max_instances
             < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()
     }
@@ -773,9 +784,9 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Records for `explain` what was added to the scores of a unit.
-    pub fn trace_deltas(&mut self, unit: usize, deltas: &[Score], source: &ScoreSource<'a>) {
+    pub fn trace_deltas(&mut self, unit: UnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
         if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
-            let deltas = deltas.iter().enumerate().filter(|(_, delta)| **delta != Score::ZERO);
+            let deltas = deltas.iter_enumerated().filter(|(_, delta)| **delta != Score::ZERO);
             trace.node_parts.extend(deltas.map(|(node, delta)| (node, *delta, source.clone())));
         }
     }
@@ -813,7 +824,7 @@ pub fn score_delta(before: Score, after: Score) -> Score {
     }
 }
 
-pub fn add_scores(a: &[Score], b: &[Score]) -> Vec<Score> {
+pub fn add_scores(a: &NodeScores, b: &NodeScores) -> NodeScores {
     a.iter().zip(b).map(|(a, b)| *a + *b).collect()
 }
 
@@ -823,7 +834,7 @@ pub fn colocation_factor(score: Score) -> f64 {
 }
 
 /// The resource that represents a unit: its first member.
-fn first_member_of_unit(ctx: &PlanContext<'_>, unit: usize) -> Option<usize> {
+fn first_member_of_unit(ctx: &PlanContext<'_>, unit: UnitIdx) -> Option<ResourceIdx> {
     match ctx.units[unit] {
         PlacementUnit::Primitive(resource) => Some(resource),
         PlacementUnit::Clone(clone) => ctx.clones[clone].members.first().copied(),
@@ -845,7 +856,7 @@ fn pacemaker_sort_key<'a>(ctx: &PlanContext<'a>, colocation: &ColocationEdge<'_>
         None if ctx.spec.groups.contains_key(id) => (2, id.as_str()),
         None => (3, id.as_str()),
     };
-    let sort_key_of_unit = |unit: usize| match ctx.units[unit] {
+    let sort_key_of_unit = |unit: UnitIdx| match ctx.units[unit] {
         PlacementUnit::Clone(clone) => sort_key_of(ctx.clones[clone].id),
         PlacementUnit::Primitive(resource) => sort_key_of(ctx.resources[resource].id),
     };

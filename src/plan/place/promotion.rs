@@ -7,16 +7,17 @@
 //! negative sum is never promoted, so without any score no copy is. The others are ranked by this sum plus the score of
 //! their node; then copies that are promoted already come first, then lower numbers.
 
-use super::colocations::ColocationEdge;
-use super::context::{LiveClaim, PlacementUnit, PlanContext};
-use super::placer::{ColocationWalk, PlacedInstance, Placer, add_scores, colocation_factor, score_delta};
-use super::score::ScoreSource;
+use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::place::colocations::ColocationEdge;
+use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
+use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, add_scores, colocation_factor, score_delta};
+use crate::place::score::ScoreSource;
 use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
 use hafen_state::{OverrideKind, Phase};
 use std::collections::BTreeMap;
 
 impl<'a> Placer<'_, 'a> {
-    pub fn choose_roles(&mut self, unit: usize) {
+    pub fn choose_roles(&mut self, unit: UnitIdx) {
         let PlacementUnit::Clone(clone) = self.ctx.units[unit] else { return };
         let Some(promotable) = self.ctx.clones[clone].spec.promotable else { return };
         let Some(mut instances) = self.placements[unit].take() else { return };
@@ -80,7 +81,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// The sum of the members' promotion attributes on a node; None: no member has one.
-    pub fn promotion_attribute(&self, clone: usize, node: usize, number: Option<u32>) -> Option<Score> {
+    pub fn promotion_attribute(&self, clone: CloneIdx, node: NodeIdx, number: Option<u32>) -> Option<Score> {
         let scores = self.ctx.clones[clone].members.iter().filter_map(|member| {
             if self.ctx.spec.files.decides_roles(self.ctx.resources[*member].id) {
                 return self.ctx.builtin_promotion_score(*member, node);
@@ -94,7 +95,7 @@ impl<'a> Placer<'_, 'a> {
             // node.
             let is_in_container = clone_info.bundle.is_some() && own_number.is_some();
             let value_on_any_node =
-                || (0..self.ctx.nodes.len()).find_map(|other_node| self.ctx.label(other_node, &attribute));
+                || self.ctx.nodes.indexes().find_map(|other_node| self.ctx.label(other_node, &attribute));
             let value = self.ctx.label(node, &attribute).or_else(|| value_on_any_node().filter(|_| is_in_container))?;
             Score::parse(value)
         });
@@ -104,10 +105,10 @@ impl<'a> Placer<'_, 'a> {
     /// Passes every part of a copy's promotion score to the sink.
     fn visit_promotion_parts(
         &self,
-        unit: usize,
-        clone: usize,
+        unit: UnitIdx,
+        clone: CloneIdx,
         instance: &PlacedInstance,
-        node: usize,
+        node: NodeIdx,
         sink: &mut impl FnMut(Score, ScoreSource<'a>),
     ) {
         if let Some(reason) = self.promotion_ban(clone, instance, node) {
@@ -157,16 +158,16 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Why a copy must not be promoted, whatever the scores say.
-    fn promotion_ban(&self, clone: usize, instance: &PlacedInstance, node: usize) -> Option<&'static str> {
+    fn promotion_ban(&self, clone: CloneIdx, instance: &PlacedInstance, node: NodeIdx) -> Option<&'static str> {
         let members = &self.ctx.clones[clone].members;
-        let was_demoted = |member: usize| {
+        let was_demoted = |member: ResourceIdx| {
             let records = self.ctx.resources[member].history.iter();
             records
                 .filter(|(record_node, _)| *record_node == node)
                 .any(|(_, record)| record.demoted && self.ctx.is_failure_remembered(member, record))
         };
         let targets_unpromoted =
-            |member: &usize| self.ctx.resources[*member].spec.target_role == TargetRole::Unpromoted;
+            |member: &ResourceIdx| self.ctx.resources[*member].spec.target_role == TargetRole::Unpromoted;
         let first_member = members.first().map(|member| self.ctx.resources[*member].spec);
         let demotes_without_quorum = self.ctx.state.without_quorum
             && first_member.is_some_and(|first_member| first_member.quorum_loss == QuorumLoss::Demote);
@@ -187,7 +188,7 @@ impl<'a> Placer<'_, 'a> {
 
     /// Whether nothing is promoted, and the copy that an operator's move names is still starting on another node.
     /// Otherwise the copy that starts first would get the role.
-    fn awaits_moved_primary(&self, clone: usize, node: usize) -> bool {
+    fn awaits_moved_primary(&self, clone: CloneIdx, node: NodeIdx) -> bool {
         let ctx = self.ctx;
         let Some(first_member) = ctx.clones[clone].members.first().map(|first_member| &ctx.resources[*first_member])
         else {
@@ -209,7 +210,7 @@ impl<'a> Placer<'_, 'a> {
             && !first_member.claims.iter().any(|live_claim| live_claim.claim.may_be_promoted())
     }
 
-    fn promotion_attribute_names(&self, clone: usize) -> String {
+    fn promotion_attribute_names(&self, clone: CloneIdx) -> String {
         let members = self.ctx.clones[clone].members.iter();
         let names: Vec<String> = members.map(|member| format!("master-{}", self.ctx.resources[*member].id)).collect();
         names.join(" + ")
@@ -218,8 +219,8 @@ impl<'a> Placer<'_, 'a> {
     /// Adds the effect of colocations that name the promoted role, with this clone on either end.
     fn visit_promotion_colocations(
         &self,
-        unit: usize,
-        node: usize,
+        unit: UnitIdx,
+        node: NodeIdx,
         has_agent_score: bool,
         sink: &mut impl FnMut(Score, ScoreSource<'a>),
     ) {
@@ -238,7 +239,7 @@ impl<'a> Placer<'_, 'a> {
                 sink(delta, ScoreSource::Primary(colocation.name));
             }
         }
-        let mut preferences = vec![Score::ZERO; self.ctx.nodes.len()];
+        let mut preferences = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
         for colocation in self.dependant_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
             if colocation.primary_role == Some(Role::Promoted) {
                 let previous_score = preferences[node];
@@ -267,7 +268,7 @@ impl Placer<'_, '_> {
     fn pacemaker_attraction(
         &self,
         colocation: &ColocationEdge<'_>,
-        node: usize,
+        node: NodeIdx,
         is_satisfied: bool,
         has_agent_score: bool,
     ) -> Score {
@@ -290,7 +291,7 @@ impl Placer<'_, '_> {
     }
 
     /// How well a node suits the primary of a tie, scaled by the tie. Later members of a group count in full.
-    fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: usize) -> Score {
+    fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
         let ctx = self.ctx;
         let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {
             (PlacementUnit::Primitive(_), Some(group)) => ctx.members(group),
@@ -308,8 +309,8 @@ impl Placer<'_, '_> {
 }
 
 /// Whether a copy is promoted on its node. For Pacemaker, a copy that moves counts too.
-fn is_currently_promoted(ctx: &PlanContext<'_>, clone: usize, instance: &PlacedInstance) -> bool {
-    let node_counts = |node: usize| Some(node) == instance.node || ctx.spec.cluster.scoring == Scoring::Pacemaker;
+fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &PlacedInstance) -> bool {
+    let node_counts = |node: NodeIdx| Some(node) == instance.node || ctx.spec.cluster.scoring == Scoring::Pacemaker;
     ctx.clones[clone].members.iter().any(|member| {
         ctx.resources[*member].claims.iter().any(|live_claim| {
             live_claim.key.instance.number == instance.number

@@ -4,15 +4,16 @@
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
-use super::context::PlanContext;
-use super::nodes::UnavailableReason;
-use super::placer::Placer;
-use super::score::{ScoreSource, visit_score_parts};
+use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::place::context::PlanContext;
+use crate::place::nodes::UnavailableReason;
+use crate::place::placer::Placer;
+use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::Reason;
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
-    pub fn placement_reason(&self, resource: usize, node: usize) -> Reason {
+    pub fn placement_reason(&self, resource: ResourceIdx, node: NodeIdx) -> Reason {
         let resource_info = &self.ctx.resources[resource];
         let move_override = resource_info.overrides.iter().find(
             |override_entry| matches!(&override_entry.kind, hafen_state::OverrideKind::Move { to: target } if self.ctx.node_indexes.get(target) == Some(&node)),
@@ -31,12 +32,12 @@ impl Placer<'_, '_> {
     }
 
     /// Why an instance leaves a node.
-    pub fn departure_reason(&self, resource: usize, node: usize) -> Reason {
+    pub fn departure_reason(&self, resource: ResourceIdx, node: NodeIdx) -> Reason {
         reason_for_leaving(self.ctx, resource, node)
     }
 
     /// Why no node may run a resource, with the reason for each node.
-    pub fn unplaced_reason(&self, unit: usize, resource: usize) -> Reason {
+    pub fn unplaced_reason(&self, unit: UnitIdx, resource: ResourceIdx) -> Reason {
         if let Some((node, until_ms)) = self.base_scores[resource].backoff {
             return Reason::Backoff { node: self.ctx.nodes[node].id.clone(), until_ms };
         }
@@ -49,14 +50,14 @@ impl Placer<'_, '_> {
             }
         }
         let mut node_reasons: Vec<String> = Vec::new();
-        let mut has_reason = vec![false; self.ctx.nodes.len()];
+        let mut has_reason = IndexVec::filled(false, self.ctx.nodes.len());
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
                 node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, crate::explain::describe_source(&source)));
             }
         });
-        for (node, has_reason) in has_reason.iter().enumerate() {
+        for (node, has_reason) in has_reason.iter_enumerated() {
             if !has_reason {
                 node_reasons.push(format!("{} is excluded by a colocation or its capacity", self.ctx.nodes[node].id));
             }
@@ -66,7 +67,7 @@ impl Placer<'_, '_> {
 }
 
 /// Why an instance leaves a node: the strongest reason against that node.
-pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: usize, current_node: usize) -> Reason {
+pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_node: NodeIdx) -> Reason {
     let node_info = &ctx.nodes[current_node];
     if node_info.is_unclean() {
         return Reason::NodeLost { node: node_info.id.clone() };

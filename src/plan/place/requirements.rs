@@ -6,9 +6,10 @@
 //!
 //! Invariant: afterwards no instance is assigned whose mandatory predecessor is assigned nowhere.
 
-use super::context::PlanContext;
-use super::order_edges::{InstancePairing, OrderEdge, requirement_sets};
-use super::placer::{PlacedInstance, Placer};
+use crate::index::{ColocationIdx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::place::context::PlanContext;
+use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::{InstanceId, OrderAction, Reason, Role, Scoring};
 use hafen_state::{Precondition, PreconditionPhase};
 use std::collections::BTreeSet;
@@ -19,12 +20,14 @@ use std::collections::BTreeSet;
 /// rules that depend on a unit that changed.
 pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]) {
     let mut rules: Vec<PlacementRule<'_>> = requirement_sets(orderings).into_iter().map(PlacementRule::Order).collect();
-    let available_nodes = placer.ctx.nodes.iter().enumerate().filter(|(_, node_info)| node_info.is_available());
+    let available_nodes = placer.ctx.nodes.iter_enumerated().filter(|(_, node_info)| node_info.is_available());
     rules.extend(available_nodes.filter_map(|(node, node_info)| {
         Some(PlacementRule::RemoteConnection(node, node_info.remote_access?.connection?))
     }));
     rules.extend(
-        (0..placer.colocations.len())
+        placer
+            .colocations
+            .indexes()
             .filter(|edge| placer.colocations[*edge].score.is_infinite())
             .map(PlacementRule::Colocation),
     );
@@ -32,7 +35,7 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
         let groups = placer.ctx.spec.groups.keys().map(|group| placer.ctx.members(group));
         rules.extend(groups.filter(|members| members.len() > 1).map(PlacementRule::WholeGroup));
     }
-    let mut rules_by_unit: Vec<Vec<usize>> = vec![Vec::new(); placer.ctx.units.len()];
+    let mut rules_by_unit: IndexVec<UnitIdx, Vec<usize>> = IndexVec::filled(Vec::new(), placer.ctx.units.len());
     for (rule_index, rule) in rules.iter().enumerate() {
         rule.input_units(placer).into_iter().for_each(|unit| rules_by_unit[unit].push(rule_index));
     }
@@ -59,16 +62,16 @@ enum PlacementRule<'l> {
     /// At least one of these links must hold.
     Order(Vec<&'l OrderEdge>),
     /// A mandatory colocation, by its index in `ties`.
-    Colocation(usize),
+    Colocation(ColocationIdx),
     /// A remote node needs its connection. Holds the indexes of both.
-    RemoteConnection(usize, usize),
+    RemoteConnection(NodeIdx, ResourceIdx),
     /// The members of a group start only if all of them can run. Those that ran before go on.
-    WholeGroup(Vec<usize>),
+    WholeGroup(Vec<ResourceIdx>),
 }
 
 impl PlacementRule<'_> {
     /// The units that the rule depends on.
-    fn input_units(&self, placer: &Placer<'_, '_>) -> Vec<usize> {
+    fn input_units(&self, placer: &Placer<'_, '_>) -> Vec<UnitIdx> {
         match self {
             Self::Order(alternatives) => {
                 alternatives.iter().map(|ordering| placer.ctx.unit_of_resource[ordering.first]).collect()
@@ -76,7 +79,7 @@ impl PlacementRule<'_> {
             Self::Colocation(edge) => vec![placer.colocations[*edge].primary],
             Self::RemoteConnection(_, connection) => vec![placer.ctx.unit_of_resource[*connection]],
             Self::WholeGroup(members) => {
-                let units: BTreeSet<usize> =
+                let units: BTreeSet<UnitIdx> =
                     members.iter().map(|member| placer.ctx.unit_of_resource[*member]).collect();
                 units.into_iter().collect()
             }
@@ -84,7 +87,7 @@ impl PlacementRule<'_> {
     }
 
     /// Applies the rule. Returns the units that lost an instance or a promotion.
-    fn enforce(&self, placer: &mut Placer<'_, '_>) -> Vec<usize> {
+    fn enforce(&self, placer: &mut Placer<'_, '_>) -> Vec<UnitIdx> {
         match self {
             Self::Order(alternatives) => enforce_order(placer, alternatives).into_iter().collect(),
             Self::Colocation(edge) => enforce_colocation(placer, *edge).into_iter().collect(),
@@ -125,8 +128,8 @@ pub fn preconditions(
 
 /// The copies that run the `first` resource of a link, each as number and node.
 pub struct PlacedPredecessors {
-    by_number: Vec<(Option<u32>, usize)>,
-    by_node: Vec<(usize, Option<u32>)>,
+    by_number: Vec<(Option<u32>, NodeIdx)>,
+    by_node: Vec<(NodeIdx, Option<u32>)>,
 }
 
 impl PlacedPredecessors {
@@ -145,7 +148,7 @@ impl PlacedPredecessors {
     }
 
     /// The instance of `first` that a copy needs: preferably the one on the copy's own node.
-    fn predecessor_for(&self, ordering: &OrderEdge, instance: &PlacedInstance) -> Option<(Option<u32>, usize)> {
+    fn predecessor_for(&self, ordering: &OrderEdge, instance: &PlacedInstance) -> Option<(Option<u32>, NodeIdx)> {
         let on_same_node = || {
             let node = instance.node?;
             let candidate = self.by_node.get(self.by_node.partition_point(|(other_node, _)| *other_node < node))?;
@@ -165,14 +168,14 @@ impl PlacedPredecessors {
 }
 
 /// A resource's index among the members of its unit.
-pub fn position_in_unit(ctx: &PlanContext<'_>, resource: usize) -> usize {
+pub fn position_in_unit(ctx: &PlanContext<'_>, resource: ResourceIdx) -> usize {
     match ctx.resources[resource].clone {
         Some(clone) => ctx.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0),
         None => 0,
     }
 }
 
-fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Option<usize> {
+fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Option<UnitIdx> {
     let ctx = placer.ctx;
     let ordering = alternatives.first()?;
     let predecessors: Vec<(&OrderEdge, PlacedPredecessors)> =
@@ -199,7 +202,12 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
 }
 
 /// Whether a copy already runs on its assigned node, and is promoted there if `promoted` is set.
-fn runs_as_placed(ctx: &PlanContext<'_>, resource: usize, instance: &PlacedInstance, must_be_promoted: bool) -> bool {
+fn runs_as_placed(
+    ctx: &PlanContext<'_>,
+    resource: ResourceIdx,
+    instance: &PlacedInstance,
+    must_be_promoted: bool,
+) -> bool {
     ctx.claims_of(resource, instance.number).iter().any(|live_claim| {
         Some(live_claim.node) == instance.node
             && !live_claim.is_ending()
@@ -207,7 +215,7 @@ fn runs_as_placed(ctx: &PlanContext<'_>, resource: usize, instance: &PlacedInsta
     })
 }
 
-fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: usize) -> Option<usize> {
+fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Option<UnitIdx> {
     let ctx = placer.ctx;
     let colocation = placer.colocations[edge];
     let satisfying_nodes = placer.nodes_satisfying(&colocation);
@@ -220,7 +228,7 @@ fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: usize) -> Option<usize>
 }
 
 /// Takes back everything that was placed on a remote node whose connection will not run.
-fn enforce_connection(placer: &mut Placer<'_, '_>, node: usize, connection: usize) -> Vec<usize> {
+fn enforce_connection(placer: &mut Placer<'_, '_>, node: NodeIdx, connection: ResourceIdx) -> Vec<UnitIdx> {
     let ctx = placer.ctx;
     if placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| instance.node.is_some()) {
         return Vec::new();
@@ -228,20 +236,20 @@ fn enforce_connection(placer: &mut Placer<'_, '_>, node: usize, connection: usiz
     let make_reason = || Reason::NoNode { why: format!("{} is not connected", ctx.nodes[node].id) };
     let unplace_unit =
         |unit| revoke_placements(placer, unit, 0, false, make_reason, |instance| instance.node != Some(node));
-    (0..ctx.units.len()).filter_map(unplace_unit).collect()
+    ctx.units.indexes().filter_map(unplace_unit).collect()
 }
 
-fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[usize]) -> Vec<usize> {
+fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Vec<UnitIdx> {
     let ctx = placer.ctx;
-    let should_run = |member: &&usize| ctx.resources[**member].stop_reason.is_none();
+    let should_run = |member: &&ResourceIdx| ctx.resources[**member].stop_reason.is_none();
     // After a failover, the last assignment tells what ran.
-    let has_run = |member: usize, number: Option<u32>| {
+    let has_run = |member: ResourceIdx, number: Option<u32>| {
         let id = InstanceId { resource: ctx.resources[member].id.clone(), number };
         !ctx.claims_of(member, number).is_empty() || ctx.assignment.contains_key(&id)
     };
     let unit = ctx.unit_of_resource[members[0]];
     let reason_for_missing =
-        |member: &usize| Reason::colocation_partner_missing(ctx.resources[*member].id, "runs nowhere");
+        |member: &ResourceIdx| Reason::colocation_partner_missing(ctx.resources[*member].id, "runs nowhere");
     if ctx.resources[members[0]].clone.is_some() {
         let first_missing_member =
             |instance: &PlacedInstance| members[instance.running_members.min(members.len())..].iter().find(should_run);
@@ -252,7 +260,7 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[usize]) -> Vec<us
         };
         return revoke_placements(placer, unit, 0, false, || reason.clone(), is_satisfied).into_iter().collect();
     }
-    let is_placed = |member: &usize| {
+    let is_placed = |member: &ResourceIdx| {
         let instances = placer.placements[ctx.unit_of_resource[*member]].iter().flatten();
         instances.into_iter().any(|instance| instance.node.is_some() || instance.is_pinned)
     };
@@ -272,12 +280,12 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[usize]) -> Vec<us
 /// only their promotion. Returns the unit if anything changed.
 fn revoke_placements(
     placer: &mut Placer<'_, '_>,
-    unit: usize,
+    unit: UnitIdx,
     from_position: usize,
     only_promotion: bool,
     make_reason: impl Fn() -> Reason,
     is_satisfied: impl Fn(&PlacedInstance) -> bool,
-) -> Option<usize> {
+) -> Option<UnitIdx> {
     let mut changed_unit = None;
     for instance in placer.placements[unit].iter_mut().flatten() {
         let is_affected = !instance.is_pinned

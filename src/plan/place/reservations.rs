@@ -4,9 +4,10 @@
 //! healthy one whose turn comes later. The same holds for a node from which it would drive one by a `Forbidden`
 //! colocation.
 
-use super::context::{PlacementUnit, PlanContext};
-use super::placer::{Placer, add_scores};
-use super::score::ScoreSource;
+use crate::index::{ColocationIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::placer::{Placer, add_scores};
+use crate::place::score::ScoreSource;
 use hafen_model::Score;
 use std::collections::BTreeMap;
 
@@ -16,25 +17,25 @@ pub type CapacityAmounts<'a> = BTreeMap<&'a str, i64>;
 /// The room for one instance of a resource on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reservation {
-    pub resource: usize,
-    pub node: usize,
+    pub resource: ResourceIdx,
+    pub node: NodeIdx,
 }
 
 /// The reservations of the units that are not placed yet.
 #[derive(Default)]
 pub struct Reservations<'a> {
-    by_unit: BTreeMap<usize, Vec<Reservation>>,
-    by_node: BTreeMap<usize, CapacityAmounts<'a>>,
+    by_unit: BTreeMap<UnitIdx, Vec<Reservation>>,
+    by_node: BTreeMap<NodeIdx, CapacityAmounts<'a>>,
 }
 
 impl<'a> Reservations<'a> {
     /// How much of a node's capacity is reserved.
-    pub fn amount_on(&self, node: usize, kind: &str) -> i64 {
+    pub fn amount_on(&self, node: NodeIdx, kind: &str) -> i64 {
         self.by_node.get(&node).and_then(|amounts| amounts.get(kind)).copied().unwrap_or(0)
     }
 
     /// How much these units have reserved, by node.
-    pub fn amounts_of_units(&self, ctx: &PlanContext<'a>, units: &[usize]) -> BTreeMap<usize, CapacityAmounts<'a>> {
+    pub fn amounts_of_units(&self, ctx: &PlanContext<'a>, units: &[UnitIdx]) -> BTreeMap<NodeIdx, CapacityAmounts<'a>> {
         let mut by_node = BTreeMap::new();
         for reservation in units.iter().filter_map(|unit| self.by_unit.get(unit)).flatten() {
             add_amounts(by_node.entry(reservation.node).or_default(), ctx.utilization(reservation.resource));
@@ -43,7 +44,7 @@ impl<'a> Reservations<'a> {
     }
 
     /// Ends the reservations of a unit, because it is being placed.
-    pub fn release(&mut self, ctx: &PlanContext<'a>, unit: usize) {
+    pub fn release(&mut self, ctx: &PlanContext<'a>, unit: UnitIdx) {
         for Reservation { resource, node } in self.by_unit.remove(&unit).unwrap_or_default() {
             let negated = ctx.utilization(resource).map(|(kind, amount)| (kind, amount.saturating_neg()));
             add_amounts(self.by_node.entry(node).or_default(), negated);
@@ -82,7 +83,7 @@ impl Placer<'_, '_> {
                 reservations.push(Reservation { resource, node });
             }
         }
-        for (resource, resource_info) in ctx.resources.iter().enumerate() {
+        for (resource, resource_info) in ctx.resources.iter_enumerated() {
             for live_claim in resource_info.claims.iter().filter(|live_claim| !live_claim.is_ending()) {
                 if !ctx.assignment.contains_key(&live_claim.key.instance) {
                     reservations.push(Reservation { resource, node: live_claim.node });
@@ -106,7 +107,7 @@ impl Placer<'_, '_> {
 
     /// Excludes the nodes on which a service runs that would have to leave because of this unit. The unit drives out
     /// only services that are not more important, only if no other node is as good, and not before it needs a node.
-    pub fn protect_dependants(&mut self, unit: usize, mut scores: Vec<Score>) -> Vec<Score> {
+    pub fn protect_dependants(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
         let ctx = self.ctx;
         let PlacementUnit::Primitive(resource) = ctx.units[unit] else { return scores };
         if self.uses_pacemaker_scoring() {
@@ -124,15 +125,15 @@ impl Placer<'_, '_> {
         }
         if !ctx.awaits_fencing(resource) {
             // A node that it prefers by more than its stickiness would draw it there later anyway.
-            let is_running = (0..scores.len()).any(|node| ctx.runs_on(resource, node) && !scores[node].is_never());
+            let is_running = scores.indexes().any(|node| ctx.runs_on(resource, node) && !scores[node].is_never());
             let stickiness =
                 Score::new(if is_running { 0 } else { i64::from(ctx.resources[resource].spec.stickiness) });
             let best_other_score = other_node_scores.iter().max().map_or(Score::NEVER, |best| *best + stickiness);
-            let is_more_important = |dependant: usize| ctx.priority(dependant) > ctx.priority(resource);
+            let is_more_important = |dependant: ResourceIdx| ctx.priority(dependant) > ctx.priority(resource);
             evicted.retain(|(node, dependant, _)| is_more_important(*dependant) || scores[*node] <= best_other_score);
         }
         for (node, _, edge) in evicted {
-            let mut deltas = vec![Score::ZERO; scores.len()];
+            let mut deltas = NodeScores::filled(Score::ZERO, scores.len());
             deltas[node] = Score::NEVER;
             self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
             scores = add_scores(&scores, &deltas);
@@ -144,7 +145,11 @@ impl Placer<'_, '_> {
     }
 
     /// The running resources that must not share a node with this one and have no better node: node, resource and tie.
-    fn dependants_evicted_by(&self, unit: usize, resource: usize) -> Vec<(usize, usize, usize)> {
+    fn dependants_evicted_by(
+        &self,
+        unit: UnitIdx,
+        resource: ResourceIdx,
+    ) -> Vec<(NodeIdx, ResourceIdx, ColocationIdx)> {
         let ctx = self.ctx;
         let mut evicted = Vec::new();
         for &edge in &self.dependant_edges[unit] {
@@ -172,7 +177,7 @@ impl Placer<'_, '_> {
         let ctx = self.ctx;
         self.reserve(existing);
         let mut reservations = existing.to_vec();
-        let mut unreserved_resources: Vec<usize> = (0..ctx.resources.len()).collect();
+        let mut unreserved_resources: Vec<ResourceIdx> = ctx.resources.indexes().collect();
         unreserved_resources.retain(|resource| {
             ctx.resources[*resource].clone.is_none() && ctx.resources[*resource].stop_reason.is_none()
         });
@@ -183,7 +188,7 @@ impl Placer<'_, '_> {
         unreserved_resources
             .sort_by_key(|resource| std::cmp::Reverse((ctx.priority(*resource), ctx.total_utilization(*resource))));
         for resource in unreserved_resources {
-            let mut nodes: Vec<usize> = (0..ctx.nodes.len()).collect();
+            let mut nodes: Vec<NodeIdx> = ctx.nodes.indexes().collect();
             nodes.retain(|node| {
                 !self.base_scores[resource].scores[*node].is_never() && self.has_capacity_for(resource, *node)
             });
@@ -196,7 +201,7 @@ impl Placer<'_, '_> {
     }
 
     /// A rough measure of a node's capacity that is not reserved, only for sorting.
-    fn unreserved_capacity(&self, node: usize) -> i64 {
+    fn unreserved_capacity(&self, node: NodeIdx) -> i64 {
         let capacity = self.ctx.nodes[node].document.into_iter().flat_map(|document| &document.capacity);
         capacity.fold(0, |sum, (kind, amount)| {
             sum.saturating_add(amount.saturating_sub(self.reservations.amount_on(node, kind)))
@@ -206,7 +211,7 @@ impl Placer<'_, '_> {
     /// The room of all instances as this placer has placed them, in order.
     pub fn placed_reservations(&self) -> Vec<Reservation> {
         let mut reservations = Vec::new();
-        for (unit, instances) in self.placements.iter().enumerate() {
+        for (unit, instances) in self.placements.iter_enumerated() {
             let members = self.ctx.members_of_unit(unit);
             for instance in instances.iter().flatten() {
                 let Some(node) = instance.node else { continue };
@@ -222,17 +227,17 @@ impl Placer<'_, '_> {
 
 impl PlanContext<'_> {
     /// Whether an instance of the resource may still run on a lost node.
-    pub fn awaits_fencing(&self, resource: usize) -> bool {
+    pub fn awaits_fencing(&self, resource: ResourceIdx) -> bool {
         self.resources[resource].claims.iter().any(|live_claim| self.nodes[live_claim.node].is_unclean())
     }
 
     /// A rough size, only for sorting.
-    pub fn total_utilization(&self, resource: usize) -> i64 {
+    pub fn total_utilization(&self, resource: ResourceIdx) -> i64 {
         self.utilization(resource).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
     }
 
     /// Whether a healthy instance of the resource runs on this node.
-    pub fn runs_on(&self, resource: usize, node: usize) -> bool {
+    pub fn runs_on(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
         self.resources[resource].claims.iter().any(|live_claim| live_claim.node == node && !live_claim.is_ending())
             && !self.nodes[node].is_unclean()
     }

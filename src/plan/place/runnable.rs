@@ -1,6 +1,6 @@
 //! Keeps a simulated cluster from counting on resources that a real one plans for, but never runs.
 
-use super::context::PlanContext;
+use crate::place::context::PlanContext;
 use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 

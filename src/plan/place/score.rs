@@ -8,8 +8,9 @@
 //!
 //! Deliberately absent: colocation (see `placer`) and promotion (see `roles`).
 
-use super::context::PlanContext;
-use super::nodes::UnavailableReason;
+use crate::index::{IndexVec, NodeIdx, NodeScores, ResourceIdx};
+use crate::place::context::PlanContext;
+use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
 use hafen_state::{Override, OverrideKind};
 
@@ -55,19 +56,19 @@ pub enum ScoreSource<'a> {
 /// The sum of all parts of a resource's score, per node. Bans are included.
 #[derive(Debug, Clone)]
 pub struct BaseScores {
-    pub scores: Vec<Score>,
+    pub scores: NodeScores,
     /// The same without the bans for failed starts that may be retried now; None: there is no such ban.
-    pub retry_scores: Option<Vec<Score>>,
+    pub retry_scores: Option<NodeScores>,
     /// The next retry of a failed start: node and time in milliseconds.
-    pub backoff: Option<(usize, u64)>,
+    pub backoff: Option<(NodeIdx, u64)>,
 }
 
-pub fn base_scores(ctx: &PlanContext<'_>, resource: usize) -> BaseScores {
+pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let node_count = ctx.nodes.len();
-    let mut scores = vec![Score::ZERO; node_count];
-    let mut retry_scores = vec![Score::ZERO; node_count];
+    let mut scores = NodeScores::filled(Score::ZERO, node_count);
+    let mut retry_scores = NodeScores::filled(Score::ZERO, node_count);
     let mut is_retry_due = false;
-    let mut backoff: Option<(usize, u64)> = None;
+    let mut backoff: Option<(NodeIdx, u64)> = None;
     visit_score_parts(ctx, resource, &mut |node, delta, source| {
         scores[node] += delta;
         if let ScoreSource::StartFailed { retry_ms } = source {
@@ -87,10 +88,10 @@ pub fn base_scores(ctx: &PlanContext<'_>, resource: usize) -> BaseScores {
 /// Passes every part of a resource's scores to the sink.
 pub fn visit_score_parts<'a>(
     ctx: &PlanContext<'a>,
-    resource: usize,
-    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+    resource: ResourceIdx,
+    sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
-    for (node, node_info) in ctx.nodes.iter().enumerate() {
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
         if let Some(unavailability) = &node_info.unavailability {
             sink(node, Score::NEVER, ScoreSource::Unavailable(unavailability.clone()));
         } else if node_info.remote_access.is_some() && ctx.resources[resource].needs_cluster_node {
@@ -115,12 +116,12 @@ pub fn visit_score_parts<'a>(
 }
 
 /// Whether the manifests alone let a resource run on more than one node. If not, no other node can take over.
-pub fn has_several_eligible_nodes(ctx: &PlanContext<'_>, resource: usize) -> bool {
+pub fn has_several_eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> bool {
     ctx.resources[resource].eligible_nodes.get_or_init(|| eligible_nodes(ctx, resource)).len() > 1
 }
 
 /// Whether the manifests alone let a resource run on another node than this one.
-pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: usize, node: usize) -> bool {
+pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
     ctx.resources[resource]
         .eligible_nodes
         .get_or_init(|| eligible_nodes(ctx, resource))
@@ -128,21 +129,21 @@ pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: usize, node: usi
         .any(|eligible_node| *eligible_node != node)
 }
 
-fn eligible_nodes(ctx: &PlanContext<'_>, resource: usize) -> Vec<usize> {
-    let mut scores = vec![Score::ZERO; ctx.nodes.len()];
+fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
+    let mut scores = NodeScores::filled(Score::ZERO, ctx.nodes.len());
     visit_location_parts(ctx, resource, &mut |node, delta, _| scores[node] += delta);
-    let can_host = |node: usize| {
+    let can_host = |node: NodeIdx| {
         let node_info = &ctx.nodes[node];
         // A running cluster starts nothing on remote nodes.
         let is_usable = node_info.remote_access.is_none()
             || (!ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster());
         is_usable && ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources())
     };
-    (0..ctx.nodes.len()).filter(|node| can_host(*node) && !scores[*node].is_never()).collect()
+    ctx.nodes.indexes().filter(|node| can_host(*node) && !scores[*node].is_never()).collect()
 }
 
 /// The node to which the stickiness of a plain resource applies: where it runs, else where it is assigned.
-pub fn sticky_node(ctx: &PlanContext<'_>, resource: usize) -> Option<usize> {
+pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeIdx> {
     let resource_info = &ctx.resources[resource];
     // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker (`outline`) drops it.
     if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.pacemaker_preview) {
@@ -168,22 +169,22 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: usize) -> Option<usize> {
 
 fn visit_location_parts<'a>(
     ctx: &PlanContext<'a>,
-    resource: usize,
-    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+    resource: ResourceIdx,
+    sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
-    let mut is_named = vec![ctx.spec.cluster.symmetric; ctx.nodes.len()];
+    let mut is_named = IndexVec::filled(ctx.spec.cluster.symmetric, ctx.nodes.len());
     let locations =
         || ctx.resources[resource].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
     // Several constraints with exclusive discovery allow the nodes of each of them.
-    let mut is_discovered = vec![false; ctx.nodes.len()];
+    let mut is_discovered = IndexVec::filled(false, ctx.nodes.len());
     for (_, location) in locations().filter(|(_, location)| location.discovery == Discovery::Exclusive) {
-        for (is_discovered, (node, node_info)) in is_discovered.iter_mut().zip(ctx.nodes.iter().enumerate()) {
+        for (is_discovered, (node, node_info)) in is_discovered.iter_mut().zip(ctx.nodes.iter_enumerated()) {
             *is_discovered |=
                 node_info.document.is_some_and(|document| ctx.location_selects(location, node, &document.labels));
         }
     }
     for (name, location) in locations() {
-        for (node, node_info) in ctx.nodes.iter().enumerate() {
+        for (node, node_info) in ctx.nodes.iter_enumerated() {
             let Some(document) = node_info.document else { continue };
             if ctx.location_selects(location, node, &document.labels) {
                 is_named[node] = true;
@@ -195,7 +196,7 @@ fn visit_location_parts<'a>(
             }
         }
     }
-    for (node, is_named) in is_named.into_iter().enumerate() {
+    for (node, &is_named) in is_named.iter_enumerated() {
         // Locations name only the first member of a group, and the other members follow it. Connections of guests
         // follow their container in the same way.
         let resource_info = &ctx.resources[resource];
@@ -209,8 +210,8 @@ fn visit_location_parts<'a>(
 
 fn visit_override_parts<'a>(
     ctx: &PlanContext<'a>,
-    resource: usize,
-    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+    resource: ResourceIdx,
+    sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
     for override_entry in &ctx.resources[resource].overrides {
         let (node, score) = match &override_entry.kind {
@@ -233,12 +234,12 @@ fn visit_override_parts<'a>(
 
 fn visit_failure_parts<'a>(
     ctx: &PlanContext<'a>,
-    resource: usize,
-    sink: &mut impl FnMut(usize, Score, ScoreSource<'a>),
+    resource: ResourceIdx,
+    sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
     let resource_info = &ctx.resources[resource];
     let threshold = resource_info.spec.failure.threshold;
-    let mut fail_counts = vec![0_u32; ctx.nodes.len()];
+    let mut fail_counts = IndexVec::filled(0_u32, ctx.nodes.len());
     // A failure inside a container counts as a failure of the container.
     for contained in &resource_info.contained_resources {
         for (node, record) in
@@ -257,7 +258,7 @@ fn visit_failure_parts<'a>(
             sink(*node, Score::NEVER, ScoreSource::StartFailed { retry_ms: record.retry_ms });
         }
     }
-    for (node, fail_count) in fail_counts.into_iter().enumerate() {
+    for (node, &fail_count) in fail_counts.iter_enumerated() {
         if threshold > 0 && fail_count >= threshold {
             sink(node, Score::NEVER, ScoreSource::FailureThreshold(fail_count));
         }

@@ -353,7 +353,7 @@ proptest! {
             let placer = crate::place::evictions::solve_placement(&world, &crate::place::order_edges::order_edges(&world), Some(unit));
             let trace = placer.trace.unwrap();
             let explanation = crate::explain(&w.spec, &w.state, name).unwrap();
-            for (node, final_score) in trace.final_scores.iter().enumerate() {
+            for (node, final_score) in trace.final_scores.iter_enumerated() {
                 let explanation = &explanation.nodes[world.nodes[node].id];
                 prop_assert_eq!(explanation.score, *final_score, "{} on {}: {:?}", name, world.nodes[node].id, &explanation.contributions);
             }
