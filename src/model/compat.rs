@@ -3,7 +3,7 @@
 //! Their stored form has no other field for that information, and nodes of different versions exchange them. So their
 //! wording never changes, and only this module writes and parses them. All other messages may be reworded freely.
 
-use crate::{ActionKind, NodeId, Revision};
+use crate::{ActionKind, NodeId, ResourceId, Revision};
 use std::fmt;
 use std::time::Duration;
 
@@ -75,6 +75,43 @@ impl<'a> FailureText<'a> {
         let (name, outcome) = text.split_once(&format!(" of {key} "))?;
         let action = ActionKind::ALL.into_iter().find(|action| action.to_string() == name)?;
         Some(Self { action, outcome: outcome.trim_end_matches([' ', ':']) })
+    }
+}
+
+/// The text of a [`Reason::NoNode`](crate::Reason::NoNode) for a resource that must run with a missing one.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct MissingPartner {
+    pub partner: ResourceId,
+    pub state: PartnerState,
+}
+
+/// In which way the other resource of a mandatory colocation is missing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PartnerState {
+    RunsNowhere,
+    /// It does not run on the node that was chosen for its dependant.
+    NotOnNode,
+}
+
+impl MissingPartner {
+    const PREFIX: &'static str = "it must run with ";
+
+    /// None: the resource has no node for another reason.
+    pub fn parse(text: &str) -> Option<Self> {
+        let (partner, _) = text.strip_prefix(Self::PREFIX)?.split_once(',')?;
+        let candidates = [PartnerState::RunsNowhere, PartnerState::NotOnNode];
+        let mut candidates = candidates.into_iter().map(|state| Self { partner: partner.into(), state });
+        candidates.find(|candidate| candidate.to_string() == text)
+    }
+}
+
+impl fmt::Display for MissingPartner {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let state = match self.state {
+            PartnerState::RunsNowhere => "runs nowhere",
+            PartnerState::NotOnNode => "does not run there",
+        };
+        write!(f, "{}{}, which {state}", Self::PREFIX, self.partner)
     }
 }
 
@@ -170,6 +207,19 @@ mod tests {
         assert_eq!(FailureText::parse(text, &"db@n1"), Some(failure));
         assert_eq!(FailureText::parse(text, &"db@n2"), None);
         assert_eq!(failure.format(&"db@n1"), text);
+    }
+
+    #[test]
+    fn missing_partners_of_released_versions_are_read_and_written() {
+        for (text, state) in [
+            ("it must run with fs, which runs nowhere", PartnerState::RunsNowhere),
+            ("it must run with fs, which does not run there", PartnerState::NotOnNode),
+        ] {
+            let missing = MissingPartner { partner: "fs".into(), state };
+            assert_eq!(missing.to_string(), text);
+            assert_eq!(MissingPartner::parse(text), Some(missing));
+        }
+        assert_eq!(MissingPartner::parse("n1 cannot run it: it must run with root, which it is not"), None);
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Reasons: why an instance runs where it does, or why an action waits. The plan, status, `why`, the API and events
 //! share them.
 
+use super::compat::{MissingPartner, PartnerState};
 use super::{InstanceId, NodeId, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -44,7 +45,7 @@ pub enum Reason {
     NotProbed { node: NodeId },
     /// This instance must reach the role first; None: it must come first.
     After { instance: InstanceId, role: Option<Role> },
-    /// No node may run the resource.
+    /// No node may run the resource. Only [`MissingPartner`] may be read back from the text.
     NoNode { why: String },
     /// This part of the cluster has no quorum.
     NoQuorum,
@@ -72,21 +73,17 @@ pub enum Reason {
     Rejoins,
 }
 
-/// Begins the text of [`Reason::colocation_partner_missing`].
-const MUST_RUN_WITH_PREFIX: &str = "it must run with ";
-
 impl Reason {
-    /// No node may run an instance, because another resource that it must run with is missing. `how`: such as "runs
-    /// nowhere".
-    pub fn colocation_partner_missing(partner: &ResourceId, partner_state: &str) -> Self {
-        Self::NoNode { why: format!("{MUST_RUN_WITH_PREFIX}{partner}, which {partner_state}") }
+    /// No node may run an instance, because a resource that it must run with is missing.
+    pub fn colocation_partner_missing(partner: &ResourceId, state: PartnerState) -> Self {
+        Self::NoNode { why: MissingPartner { partner: partner.clone(), state }.to_string() }
     }
 
-    /// The resource or instance that must run first, if there is one.
-    pub fn prerequisite(&self) -> Option<String> {
+    /// The instance that must run first, if there is one. The partner of a colocation has no instance number.
+    pub fn prerequisite(&self) -> Option<InstanceId> {
         match self {
-            Self::After { instance, .. } => Some(instance.to_string()),
-            Self::NoNode { why } => why.strip_prefix(MUST_RUN_WITH_PREFIX)?.split(',').next().map(str::to_owned),
+            Self::After { instance, .. } => Some(instance.clone()),
+            Self::NoNode { why } => Some(InstanceId::plain(MissingPartner::parse(why)?.partner)),
             _ => None,
         }
     }
@@ -97,14 +94,6 @@ impl Reason {
             Self::FencingFailed { why, .. } => Some(format!("could not be powered off ({why}), it is tried again")),
             Self::NotProvenOff { why, .. } => Some(format!("is not proven off: {why}")),
             _ => None,
-        }
-    }
-
-    /// Like [`Reason::prerequisite`], for the text of a reason.
-    pub fn prerequisite_in_text(text: &str) -> Option<&str> {
-        match text.split_once(MUST_RUN_WITH_PREFIX) {
-            Some((_, rest)) => rest.split(',').next(),
-            None => text.strip_suffix(" before")?.split(' ').next(),
         }
     }
 }
@@ -162,17 +151,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reason_and_its_text_name_what_must_run_first() {
+    fn a_reason_names_what_must_run_first() {
         let after_db = |role| Reason::After { instance: InstanceId::numbered("db", 1), role };
         for (reason, prerequisite) in [
-            (Reason::colocation_partner_missing(&"fs".into(), "runs nowhere"), Some("fs")),
+            (Reason::colocation_partner_missing(&"fs".into(), PartnerState::RunsNowhere), Some("fs")),
             (after_db(None), Some("db:1")),
             (after_db(Some(Role::Promoted)), Some("db:1")),
             (Reason::NoNode { why: "it is drained".into() }, None),
             (Reason::NoQuorum, None),
         ] {
-            assert_eq!(reason.prerequisite().as_deref(), prerequisite, "{reason}");
-            assert_eq!(Reason::prerequisite_in_text(&reason.to_string()), prerequisite, "{reason}");
+            assert_eq!(reason.prerequisite().map(|id| id.to_string()).as_deref(), prerequisite, "{reason}");
         }
     }
 }

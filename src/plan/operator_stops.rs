@@ -4,7 +4,7 @@
 //! the cluster nor of a commit.
 
 use crate::Verdict;
-use hafen_model::{InstanceId, Reason, ResourceId, Spec};
+use hafen_model::{InstanceId, ResourceId, Spec};
 use hafen_state::{ClaimKey, Override, OverrideKind, OverrideScope, State, UnsettledFiles};
 use std::collections::BTreeMap;
 
@@ -112,10 +112,7 @@ impl OperatorStops<'_> {
 /// The resource that must run first.
 fn awaited_resource(verdict: &Verdict) -> Option<ResourceId> {
     let (Verdict::Wait(reason) | Verdict::Blocked(reason)) = verdict else { return None };
-    match reason {
-        Reason::After { instance, .. } => Some(instance.resource.clone()),
-        reason => Some(Reason::prerequisite_in_text(&reason.to_string())?.parse::<InstanceId>().ok()?.resource),
-    }
+    Some(reason.prerequisite()?.resource)
 }
 
 #[cfg(test)]

@@ -10,6 +10,7 @@ use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::Reason;
+use hafen_model::compat::PartnerState;
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
@@ -46,7 +47,7 @@ impl Placer<'_, '_> {
         {
             if !self.nodes_satisfying(&edge).contains(&true) {
                 let primary = self.ctx.resources[edge.primary_resource].id;
-                return Reason::colocation_partner_missing(primary, "runs nowhere");
+                return Reason::colocation_partner_missing(primary, PartnerState::RunsNowhere);
             }
         }
         let mut node_reasons: Vec<String> = Vec::new();

@@ -10,6 +10,7 @@ use crate::index::{ColocationIdx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use crate::place::placer::{PlacedInstance, Placer};
+use hafen_model::compat::PartnerState;
 use hafen_model::{InstanceId, OrderAction, Reason, Role, Scoring};
 use hafen_state::{Precondition, PreconditionPhase};
 use std::collections::BTreeSet;
@@ -220,7 +221,7 @@ fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Optio
     let colocation = placer.colocations[edge];
     let satisfying_nodes = placer.nodes_satisfying(&colocation);
     let make_reason =
-        || Reason::colocation_partner_missing(ctx.resources[colocation.primary_resource].id, "does not run there");
+        || Reason::colocation_partner_missing(ctx.resources[colocation.primary_resource].id, PartnerState::NotOnNode);
     let only_promotion = colocation.dependant_role == Some(Role::Promoted);
     revoke_placements(placer, colocation.dependant, 0, only_promotion, make_reason, |instance| {
         instance.node.is_none_or(|node| satisfying_nodes[node])
@@ -249,7 +250,7 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> 
     };
     let unit = ctx.unit_of_resource[members[0]];
     let reason_for_missing =
-        |member: &ResourceIdx| Reason::colocation_partner_missing(ctx.resources[*member].id, "runs nowhere");
+        |member: &ResourceIdx| Reason::colocation_partner_missing(ctx.resources[*member].id, PartnerState::RunsNowhere);
     if ctx.resources[members[0]].clone.is_some() {
         let first_missing_member =
             |instance: &PlacedInstance| members[instance.running_members.min(members.len())..].iter().find(should_run);
