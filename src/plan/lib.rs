@@ -29,8 +29,8 @@ mod target_checks;
 mod testing;
 
 pub use explain::obstacles::{
-    MissingAgent, ObstacleCause, ObstacleFinder, PlacementObstacle, can_fail_over, missing_agents, obstacles_on_node,
-    resources_with_failover, standby_resources,
+    MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,
+    obstacles_on_node, resources_with_failover, standby_resources,
 };
 pub use explain::predict::{
     DryRun, DryRunRound, PredictedAction, PredictedKind, Prediction, predict, predict_with_outages,

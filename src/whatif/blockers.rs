@@ -6,7 +6,7 @@
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
-use hafen_plan::{self as plan, ObstacleCause, ObstacleFinder, Verdict};
+use hafen_plan::{self as plan, ObstacleCause, ObstacleFinder, ObstacleHint, Verdict};
 use hafen_state::State;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -93,10 +93,10 @@ fn add_unfenceable_blockers(
 
 fn obstacle_blocker(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacle) -> PlacementBlocker {
     let plan::PlacementObstacle { reason, origin, hint, cause } = obstacle;
-    let hint = match cause {
-        // This hint names commands for a running cluster. They make no sense in a simulation.
-        ObstacleCause::Colocated => None,
-        ObstacleCause::Itself => hint.starts_with("change ").then_some(hint),
+    // Commands for a running cluster make no sense in a simulation.
+    let hint = match (cause, &hint) {
+        (ObstacleCause::Itself, ObstacleHint::ChangeManifests(_)) => Some(hint.to_string()),
+        (ObstacleCause::Itself, ObstacleHint::Other(_)) | (ObstacleCause::Colocated, _) => None,
     };
     // Obstacles that come from the Node document have no line of their own, so use the document's place.
     let origin = origin.or_else(|| spec.origin(Kind::Node, node.as_str()).cloned());

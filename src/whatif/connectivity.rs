@@ -11,6 +11,7 @@
 
 use hafen_model::{DeviceId, FencingDevice, NodeId, NodeRole, Spec};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// The failed parts.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
@@ -27,8 +28,37 @@ pub enum FenceProof {
     Device,
     /// By time alone, because its watchdog resets it.
     Watchdog,
-    /// Not at all. The text gives the reason.
-    Impossible(String),
+    /// Not at all.
+    Impossible(UnfenceableReason),
+}
+
+/// Why nothing can prove a lost node off.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub enum UnfenceableReason {
+    FencingDisabled,
+    NoDevices,
+    /// hafen does not run the agent of this device.
+    UnsupportedDevice(DeviceId),
+    DevicesDown(BTreeSet<DeviceId>),
+}
+
+impl fmt::Display for UnfenceableReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::FencingDisabled => f.write_str("fencing is disabled"),
+            Self::NoDevices => f.write_str("it has no fencing devices"),
+            Self::UnsupportedDevice(device) => write!(f, "hafen does not run the agent of {device}"),
+            Self::DevicesDown(devices) => {
+                let names: Vec<&str> = devices.iter().map(DeviceId::as_str).collect();
+                match names.as_slice() {
+                    [earlier @ .., last] if !earlier.is_empty() => {
+                        write!(f, "{} and {last} do not answer", earlier.join(", "))
+                    }
+                    _ => write!(f, "{} does not answer", names.concat()),
+                }
+            }
+        }
+    }
 }
 
 /// The situation after some parts have failed.
@@ -43,7 +73,7 @@ pub struct Connectivity {
     /// The nodes with power that the majority does not hear. Empty without a quorum, because then there is no majority.
     pub cut_off: BTreeSet<NodeId>,
     /// The lost nodes that cannot be proven off, with the reason.
-    pub unfenceable: BTreeMap<NodeId, String>,
+    pub unfenceable: BTreeMap<NodeId, UnfenceableReason>,
 }
 
 impl Connectivity {
@@ -124,7 +154,7 @@ pub(super) fn fence_proof(spec: &Spec, node: &NodeId, failed_devices: &BTreeSet<
     if !policy.enabled {
         // `assumeOff` is not a proof. This ignores it, although a running cluster waits for that time and then takes
         // the node to be off.
-        return FenceProof::Impossible("fencing is disabled".into());
+        return FenceProof::Impossible(UnfenceableReason::FencingDisabled);
     }
     let levels = working_fence_levels(spec, node, failed_devices);
     let is_watchdog = |device: &DeviceId| spec.devices.get(device).is_some_and(FencingDevice::is_watchdog);
@@ -133,15 +163,13 @@ pub(super) fn fence_proof(spec: &Spec, node: &NodeId, failed_devices: &BTreeSet<
         return if is_watchdog_only { FenceProof::Watchdog } else { FenceProof::Device };
     }
     let all_levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();
-    let failed_names: BTreeSet<&str> =
-        all_levels.iter().flatten().filter(|device| failed_devices.contains(*device)).map(DeviceId::as_str).collect();
-    let failed_names: Vec<&str> = failed_names.into_iter().collect();
-    FenceProof::Impossible(match failed_names.as_slice() {
-        [] => match all_levels.iter().flatten().find(|device| is_unsupported_device(spec, device)) {
-            Some(device) => format!("hafen does not run the agent of {device}"),
-            None => "it has no fencing devices".into(),
-        },
-        [device] => format!("{device} does not answer"),
-        [earlier @ .., last] => format!("{} and {last} do not answer", earlier.join(", ")),
-    })
+    let devices_down: BTreeSet<DeviceId> =
+        all_levels.iter().flatten().filter(|device| failed_devices.contains(*device)).cloned().collect();
+    if !devices_down.is_empty() {
+        return FenceProof::Impossible(UnfenceableReason::DevicesDown(devices_down));
+    }
+    match all_levels.iter().flatten().find(|device| is_unsupported_device(spec, device)) {
+        Some(device) => FenceProof::Impossible(UnfenceableReason::UnsupportedDevice(device.clone())),
+        None => FenceProof::Impossible(UnfenceableReason::NoDevices),
+    }
 }

@@ -33,7 +33,7 @@ mod survey;
 mod unplaced;
 
 pub use agents::mark_replicas_in_sync;
-pub use connectivity::{Connectivity, FailedComponents, connectivity_after};
+pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
 pub use findings::{broken_promises, check_promises};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};

@@ -136,11 +136,11 @@ fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource:
         Some(SlowestFailure::Monitored { failed_resource, .. }) => *failed_resource,
         None => return OutageBound::Bounded(DurationSum::default()),
     };
-    let Some(SlowestMonitor { interval, timeout, name }) = chains.slowest_monitor(failed_resource) else {
+    let Some(SlowestMonitor { interval, timeout, depth }) = chains.slowest_monitor(failed_resource) else {
         return OutageBound::Bounded(DurationSum::default());
     };
     let mut sum = DurationSum(vec![
-        (interval, format!("until the {name} of {failed_resource}")),
+        (interval, format!("until the {depth} of {failed_resource}")),
         (timeout, "its time-out".to_owned()),
     ]);
     sum.0.extend(chains.stop_addends(failed_resource));
@@ -249,7 +249,22 @@ impl<'a> SlowestFailure<'a> {
 struct SlowestMonitor {
     interval: Duration,
     timeout: Duration,
-    name: &'static str,
+    depth: MonitorDepth,
+}
+
+#[derive(Clone, Copy)]
+enum MonitorDepth {
+    Regular,
+    Deep,
+}
+
+impl fmt::Display for MonitorDepth {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Regular => "monitor",
+            Self::Deep => "deep monitor",
+        })
+    }
 }
 
 /// How many addends of a chain are named at each end. The rest becomes one addend.
@@ -369,9 +384,14 @@ impl<'a> DependencyChains<'a> {
         let document = self.spec.resources.get(name)?;
         let regular =
             [OpName::Monitor, OpName::MonitorPromoted].into_iter().filter_map(|op| document.operations.get(&op));
-        let regular = regular.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, name: "monitor" });
+        let regular = regular.map(|op| SlowestMonitor {
+            interval: op.interval,
+            timeout: op.timeout,
+            depth: MonitorDepth::Regular,
+        });
         let deep = self.spec.depths.get(name).and_then(|depths| depths.deep);
-        let deep = deep.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, name: "deep monitor" });
+        let deep =
+            deep.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, depth: MonitorDepth::Deep });
         regular.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
     }
 

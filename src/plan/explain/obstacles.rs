@@ -8,7 +8,7 @@
 //!
 //! Deliberately absent: the choice of a node (see `assign`).
 
-use crate::explain::{describe_override, origin_of_source};
+use crate::explain::{describe_override, describe_source, origin_of_source};
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::evictions::solve_placement;
@@ -16,8 +16,9 @@ use crate::place::nodes::UnavailableReason;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, has_several_eligible_nodes, visit_score_parts};
 use hafen_model::{MonitorResult, NodeId, Origin, ResourceId, Spec};
-use hafen_state::State;
+use hafen_state::{BusyDisk, State};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// One reason why a node may not run a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,8 +28,27 @@ pub struct PlacementObstacle {
     /// The manifest line that causes it.
     pub origin: Option<Origin>,
     /// How to remove the obstacle.
-    pub hint: String,
+    pub hint: ObstacleHint,
     pub cause: ObstacleCause,
+}
+
+/// How to remove an obstacle. `Display` gives the text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObstacleHint {
+    /// Change the manifests, at this line if it is known.
+    ChangeManifests(Option<Origin>),
+    /// Any other advice, such as a command for the running cluster.
+    Other(String),
+}
+
+impl fmt::Display for ObstacleHint {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::ChangeManifests(Some(origin)) => write!(f, "change {origin}, and push"),
+            Self::ChangeManifests(None) => f.write_str("change the manifests, and push"),
+            Self::Other(advice) => f.write_str(advice),
+        }
+    }
 }
 
 /// Which resource causes an obstacle.
@@ -204,72 +224,83 @@ fn to_obstacle(
     source: &ScoreSource<'_>,
     cause: ObstacleCause,
 ) -> PlacementObstacle {
-    let (resource, node_id) = (ctx.resources[member].id, ctx.nodes[node].id);
-    let origin_line = origin_of_source(ctx.spec, resource, source).cloned();
-    let cleanup_hint = || format!("`hafen cleanup {resource}` forgets its failures");
-    let manifest_hint = || match &origin_line {
-        Some(origin_line) => format!("change {origin_line}, and push"),
-        None => "change the manifests, and push".to_owned(),
-    };
-    let (reason, hint) = match source {
-        ScoreSource::Unavailable(unavailability) => {
-            (format!("{node_id} {}", super::describe_source(source)), unavailability_hint(node_id, unavailability))
+    let resource = ctx.resources[member].id;
+    let node = ctx.nodes[node].id;
+    let origin = origin_of_source(ctx.spec, resource, source);
+    PlacementObstacle {
+        reason: describe_obstacle(resource, node, source),
+        origin: origin.cloned(),
+        hint: obstacle_hint(resource, node, source, origin),
+        cause,
+    }
+}
+
+fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<'_>) -> String {
+    match source {
+        ScoreSource::Unavailable(_) => format!("{node} {}", describe_source(source)),
+        ScoreSource::OptIn => format!("no Location of {resource} names {node}, and the cluster is not `symmetric`"),
+        ScoreSource::Location(location) => format!("Location {location} keeps {resource} off {node}"),
+        ScoreSource::Override(override_entry) => {
+            format!("{} keeps {resource} off {node}", describe_override(override_entry))
         }
-        ScoreSource::OptIn => {
-            (format!("no Location of {resource} names {node_id}, and the cluster is not `symmetric`"), manifest_hint())
+        ScoreSource::FailureThreshold(fail_count) => format!("{resource} failed {fail_count} times on {node}"),
+        ScoreSource::StartFailed { .. } => format!("a start of {resource} failed on {node}"),
+        ScoreSource::MovedAfterFailure => format!("{resource} failed on {node} (onFail: Move)"),
+        ScoreSource::NotInstalled("") => format!("{node} lacks what the agent of {resource} needs"),
+        ScoreSource::NotInstalled(text) => format!("{node} cannot run {resource}: {text}"),
+        ScoreSource::Diverged => format!("{resource} on {node} may have writes that the primary lacks"),
+        ScoreSource::DiskBusy(busy_disk) => busy_disk.to_string(),
+        ScoreSource::AwaitsPrimary => format!("{resource} is behind on {node}, and no copy is promoted"),
+        ScoreSource::DiskReplicaUnusable(disk, problem) => format!("the copy of {disk} on {node} {problem}"),
+        ScoreSource::Capacity => format!("{node} has no room for {resource}"),
+        ScoreSource::Primary(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => {
+            format!("Colocation {colocation} keeps {resource} off {node}")
         }
-        ScoreSource::Location(location) => {
-            (format!("Location {location} keeps {resource} off {node_id}"), manifest_hint())
-        }
-        ScoreSource::Override(override_entry) => (
-            format!("{} keeps {resource} off {node_id}", describe_override(override_entry)),
-            format!("`hafen move {resource} --clear` ends that"),
-        ),
-        ScoreSource::FailureThreshold(fail_count) => {
-            (format!("{resource} failed {fail_count} times on {node_id}"), cleanup_hint())
-        }
-        ScoreSource::StartFailed { .. } => (format!("a start of {resource} failed on {node_id}"), cleanup_hint()),
-        ScoreSource::MovedAfterFailure => (format!("{resource} failed on {node_id} (onFail: Move)"), cleanup_hint()),
-        ScoreSource::NotInstalled("") => (
-            format!("{node_id} lacks what the agent of {resource} needs"),
-            format!("install it there, then `hafen cleanup {resource}`"),
-        ),
-        ScoreSource::NotInstalled(text) => (
-            format!("{node_id} cannot run {resource}: {text}"),
-            format!("install it there, then `hafen cleanup {resource}`"),
-        ),
-        ScoreSource::Diverged => (
-            format!("{resource} on {node_id} may have writes that the primary lacks"),
-            format!("`hafen rejoin {resource} --on {node_id}` drops them"),
-        ),
-        ScoreSource::DiskBusy(busy_disk @ hafen_state::BusyDisk::InUse { user, .. }) => {
-            (busy_disk.to_string(), format!("`hafen vm reboot {user}` starts it with the disks of its document"))
-        }
-        ScoreSource::DiskBusy(busy_disk) => (busy_disk.to_string(), "`hafen vm disk list`".to_owned()),
-        ScoreSource::AwaitsPrimary => {
-            (format!("{resource} is behind on {node_id}, and no copy is promoted"), format!("`hafen why {resource}`"))
-        }
-        ScoreSource::DiskReplicaUnusable(disk, problem) => {
-            (format!("the copy of {disk} on {node_id} {problem}"), "`hafen vm disk list`".into())
-        }
-        ScoreSource::Capacity => (format!("{node_id} has no room for {resource}"), manifest_hint()),
-        ScoreSource::Primary(Some(colocation)) | ScoreSource::Dependant(Some(colocation)) => (
-            format!("Colocation {colocation} keeps {resource} off {node_id}"),
-            format!("`hafen why {resource} --not {node_id}` tells more"),
-        ),
         ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
-            (format!("{resource} is not to be promoted on {node_id}"), format!("`hafen why {resource}` tells more"))
+            format!("{resource} is not to be promoted on {node}")
         }
         ScoreSource::Primary(None)
         | ScoreSource::Dependant(None)
         | ScoreSource::FilesInvalid(_)
         | ScoreSource::HasData
-        | ScoreSource::Stickiness => (
-            format!("{resource} goes where the rest of its group can run"),
-            format!("`hafen why {resource} --not {node_id}` tells more"),
-        ),
+        | ScoreSource::Stickiness => format!("{resource} goes where the rest of its group can run"),
+    }
+}
+
+fn obstacle_hint(
+    resource: &ResourceId,
+    node: &NodeId,
+    source: &ScoreSource<'_>,
+    origin: Option<&Origin>,
+) -> ObstacleHint {
+    let advice = match source {
+        ScoreSource::OptIn | ScoreSource::Location(_) | ScoreSource::Capacity => {
+            return ObstacleHint::ChangeManifests(origin.cloned());
+        }
+        ScoreSource::Unavailable(unavailability) => unavailability_hint(node, unavailability),
+        ScoreSource::Override(_) => format!("`hafen move {resource} --clear` ends that"),
+        ScoreSource::FailureThreshold(_) | ScoreSource::StartFailed { .. } | ScoreSource::MovedAfterFailure => {
+            format!("`hafen cleanup {resource}` forgets its failures")
+        }
+        ScoreSource::NotInstalled(_) => format!("install it there, then `hafen cleanup {resource}`"),
+        ScoreSource::Diverged => format!("`hafen rejoin {resource} --on {node}` drops them"),
+        ScoreSource::DiskBusy(BusyDisk::InUse { user, .. }) => {
+            format!("`hafen vm reboot {user}` starts it with the disks of its document")
+        }
+        ScoreSource::DiskBusy(BusyDisk::BeingDestroyed(_)) | ScoreSource::DiskReplicaUnusable(..) => {
+            "`hafen vm disk list`".to_owned()
+        }
+        ScoreSource::AwaitsPrimary => format!("`hafen why {resource}`"),
+        ScoreSource::PromotionScore(_) | ScoreSource::PromotionBanned(_) => {
+            format!("`hafen why {resource}` tells more")
+        }
+        ScoreSource::Primary(_)
+        | ScoreSource::Dependant(_)
+        | ScoreSource::FilesInvalid(_)
+        | ScoreSource::HasData
+        | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` tells more"),
     };
-    PlacementObstacle { reason, origin: origin_line, hint, cause }
+    ObstacleHint::Other(advice)
 }
 
 fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) -> String {

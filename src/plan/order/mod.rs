@@ -440,7 +440,7 @@ impl StepGraphBuilder<'_, '_> {
         match &node_info.fence_method {
             FenceMethod::Device => fencing_verdict(self.ctx, node_index),
             FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
-            FenceMethod::Impossible(reason) => Verdict::Blocked(Reason::NotProvenOff { node, why: reason.clone() }),
+            FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
         }
     }
 

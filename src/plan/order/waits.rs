@@ -210,9 +210,7 @@ impl StepGraphBuilder<'_, '_> {
         }
         self.ctx.nodes.iter().filter(|node_info| node_info.is_unclean() && node_info.can_run_resources).find_map(
             |node_info| match &node_info.fence_method {
-                FenceMethod::Impossible(reason) => {
-                    Some(Reason::NotProvenOff { node: node_info.id.clone(), why: reason.clone() })
-                }
+                FenceMethod::Impossible(obstacle) => Some(obstacle.to_reason(node_info.id)),
                 FenceMethod::Device | FenceMethod::Timeout => None,
             },
         )
@@ -229,8 +227,8 @@ impl StepGraphBuilder<'_, '_> {
                 self.add_required_edge(fence, start);
             }
             FenceMethod::Timeout => self.block_step(start, Verdict::Wait(Reason::NodeLost { node: id })),
-            FenceMethod::Impossible(reason) => {
-                self.block_step(start, Verdict::Blocked(Reason::NotProvenOff { node: id, why: reason.clone() }));
+            FenceMethod::Impossible(obstacle) => {
+                self.block_step(start, Verdict::Blocked(obstacle.to_reason(node_info.id)));
             }
         }
     }

@@ -27,7 +27,7 @@
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
-use crate::place::nodes::{FenceMethod, NodeAvailability, UnavailableReason};
+use crate::place::nodes::{FenceMethod, FenceObstacle, NodeAvailability, UnavailableReason};
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};
 use hafen_state::OverrideKind;
@@ -291,7 +291,7 @@ fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_conne
     let node_info = &mut ctx.nodes[status.node];
     node_info.availability = availability;
     if availability == NodeAvailability::Suspect && node_info.fence_method == FenceMethod::Timeout {
-        node_info.fence_method = FenceMethod::Impossible("it has no fencing devices".into());
+        node_info.fence_method = FenceMethod::Impossible(FenceObstacle::NoDevices);
     }
     node_info.unavailability = match availability {
         NodeAvailability::Online if will_connect && depends_on_connection => None,

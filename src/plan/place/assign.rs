@@ -213,6 +213,6 @@ fn unclean_node_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Op
     node_info.is_unclean().then(|| match &node_info.fence_method {
         FenceMethod::Device => fencing_verdict(ctx, live_claim.node),
         FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
-        FenceMethod::Impossible(reason) => Verdict::Blocked(Reason::NotProvenOff { node, why: reason.clone() }),
+        FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
     })
 }

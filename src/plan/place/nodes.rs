@@ -78,7 +78,33 @@ pub enum FenceMethod {
     Device,
     /// Without an attempt: its watchdog lease ends, or `assumeOff` applies.
     Timeout,
-    Impossible(String),
+    Impossible(FenceObstacle),
+}
+
+/// Why nothing can prove a node off.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FenceObstacle {
+    NoQuorum,
+    FencingDisabled,
+    NoDevices,
+    /// Fencing would protect nothing.
+    NothingManaged,
+    /// The end of the node's watchdog lease would be no evidence. The text is from [`State::lease_expiry_wait`].
+    LeaseUnusable(String),
+}
+
+impl FenceObstacle {
+    /// The reason for which instances wait while this node is lost.
+    pub fn to_reason(&self, node: &NodeId) -> Reason {
+        let why = match self {
+            Self::NoQuorum => "there is no quorum",
+            Self::FencingDisabled => "fencing is disabled",
+            Self::NoDevices => "it has no fencing devices",
+            Self::NothingManaged => "nothing is managed",
+            Self::LeaseUnusable(why) => why,
+        };
+        Reason::NotProvenOff { node: node.clone(), why: why.to_owned() }
+    }
 }
 
 /// The classified nodes, in order of name.
@@ -157,7 +183,7 @@ fn classify_node<'a>(
         in_maintenance,
         fence_reason: None,
         fence_method: match state.without_quorum && availability != NodeAvailability::Online {
-            true => FenceMethod::Impossible("there is no quorum".into()),
+            true => FenceMethod::Impossible(FenceObstacle::NoQuorum),
             false => match fence_method(spec, node_state, document) {
                 // If no lease can prove the node off, report that instead of waiting forever.
                 FenceMethod::Timeout
@@ -165,7 +191,10 @@ fn classify_node<'a>(
                         && policy_needs_lease(spec)
                         && state.is_from_live_cluster() =>
                 {
-                    state.lease_expiry_wait(id).map_or_else(FenceMethod::Impossible, |_| FenceMethod::Timeout)
+                    match state.lease_expiry_wait(id) {
+                        Ok(_) => FenceMethod::Timeout,
+                        Err(error) => FenceMethod::Impossible(FenceObstacle::LeaseUnusable(error.to_string())),
+                    }
                 }
                 other => other,
             },
@@ -194,7 +223,7 @@ fn fence_method(spec: &Spec, node_state: Option<&NodeState>, document: Option<&N
     if !policy.enabled {
         return match policy.assume_off {
             Some(_) => FenceMethod::Timeout,
-            None => FenceMethod::Impossible("fencing is disabled".into()),
+            None => FenceMethod::Impossible(FenceObstacle::FencingDisabled),
         };
     }
     let levels = document.map(|document| document.fencing.as_slice()).unwrap_or_default();
@@ -203,7 +232,7 @@ fn fence_method(spec: &Spec, node_state: Option<&NodeState>, document: Option<&N
         level.iter().all(|device| is_watchdog(spec, stored_document.map(|document| &document.devices), device))
     };
     match levels.iter().any(|level| !level.is_empty()) {
-        false => FenceMethod::Impossible("it has no fencing devices".into()),
+        false => FenceMethod::Impossible(FenceObstacle::NoDevices),
         true if levels.iter().filter(|level| !level.is_empty()).all(is_watchdog_only) => FenceMethod::Timeout,
         true => FenceMethod::Device,
     }
@@ -286,7 +315,7 @@ fn skip_fencing_if_unmanaged(ctx: &mut PlanContext<'_>) {
         && !ctx.resources.iter().any(|resource_info| resource_info.is_managed)
     {
         for node_info in ctx.nodes.iter_mut().filter(|node_info| node_info.fence_method == FenceMethod::Device) {
-            node_info.fence_method = FenceMethod::Impossible("nothing is managed".into());
+            node_info.fence_method = FenceMethod::Impossible(FenceObstacle::NothingManaged);
         }
     }
 }

@@ -217,9 +217,7 @@ impl Placer<'_, '_> {
             {
                 self.ctx.blocked_reason(failure, live_claim.node)
             }
-            (_, FenceMethod::Impossible(reason)) if node_info.is_unclean() => {
-                Reason::NotProvenOff { node: node_info.id.clone(), why: reason.clone() }
-            }
+            (_, FenceMethod::Impossible(obstacle)) if node_info.is_unclean() => obstacle.to_reason(node_info.id),
             // No other node can take over, so the instance comes back with its node.
             (_, _) if node_info.is_unclean() && !has_other_eligible_node(self.ctx, resource, live_claim.node) => {
                 Reason::NodeLost { node: node_info.id.clone() }

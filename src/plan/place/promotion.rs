@@ -11,7 +11,7 @@ use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
 use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, add_scores, colocation_factor, score_delta};
-use crate::place::score::ScoreSource;
+use crate::place::score::{PromotionBan, ScoreSource};
 use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
 use hafen_state::{OverrideKind, Phase};
 use std::collections::BTreeMap;
@@ -158,32 +158,35 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Why a copy must not be promoted, whatever the scores say.
-    fn promotion_ban(&self, clone: CloneIdx, instance: &PlacedInstance, node: NodeIdx) -> Option<&'static str> {
-        let members = &self.ctx.clones[clone].members;
-        let was_demoted = |member: ResourceIdx| {
-            let records = self.ctx.resources[member].history.iter();
-            records
-                .filter(|(record_node, _)| *record_node == node)
-                .any(|(_, record)| record.demoted && self.ctx.is_failure_remembered(member, record))
-        };
-        let targets_unpromoted =
-            |member: &ResourceIdx| self.ctx.resources[*member].spec.target_role == TargetRole::Unpromoted;
-        let first_member = members.first().map(|member| self.ctx.resources[*member].spec);
-        let demotes_without_quorum = self.ctx.state.without_quorum
-            && first_member.is_some_and(|first_member| first_member.quorum_loss == QuorumLoss::Demote);
-        match () {
-            () if members.iter().any(targets_unpromoted) => Some("targetRole is Unpromoted"),
-            () if members.iter().any(|member| was_demoted(*member)) => Some("it failed there (onFail: Demote)"),
-            () if demotes_without_quorum => Some("the quorum is lost (quorumLoss: Demote)"),
-            () if self.ctx.clones[clone].lacks_ticket => Some("its ticket is not held"),
-            () if self.awaits_moved_primary(clone, node) => {
-                Some("an operator has moved it to a node where it is starting")
-            }
-            () if instance.running_members < members.len() => Some("not all of its members run there"),
-            () => members.iter().find_map(|member| {
-                self.ctx.state.behind_reason(self.ctx.spec, self.ctx.resources[*member].id, self.ctx.nodes[node].id)
-            }),
+    fn promotion_ban(&self, clone: CloneIdx, instance: &PlacedInstance, node: NodeIdx) -> Option<PromotionBan> {
+        let ctx = self.ctx;
+        let members = &ctx.clones[clone].members;
+        if members.iter().any(|member| ctx.resources[*member].spec.target_role == TargetRole::Unpromoted) {
+            return Some(PromotionBan::TargetRole);
         }
+        if members.iter().any(|member| was_demoted_after_failure(ctx, *member, node)) {
+            return Some(PromotionBan::DemotedAfterFailure);
+        }
+        if ctx.state.without_quorum
+            && members.first().is_some_and(|member| ctx.resources[*member].spec.quorum_loss == QuorumLoss::Demote)
+        {
+            return Some(PromotionBan::NoQuorum);
+        }
+        if ctx.clones[clone].lacks_ticket {
+            return Some(PromotionBan::NoTicket);
+        }
+        if self.awaits_moved_primary(clone, node) {
+            return Some(PromotionBan::MovePending);
+        }
+        if instance.running_members < members.len() {
+            return Some(PromotionBan::MembersMissing);
+        }
+        for &member in members {
+            if let Some(reason) = ctx.state.behind_reason(ctx.spec, ctx.resources[member].id, ctx.nodes[node].id) {
+                return Some(PromotionBan::Behind(reason));
+            }
+        }
+        None
     }
 
     /// Whether nothing is promoted, and the copy that an operator's move names is still starting on another node.
@@ -317,5 +320,12 @@ fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &Plac
                 && node_counts(live_claim.node)
                 && live_claim.claim.role == Role::Promoted
         })
+    })
+}
+
+fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
+    let mut records = ctx.resources[resource].history.iter();
+    records.any(|(record_node, record)| {
+        *record_node == node && record.demoted && ctx.is_failure_remembered(resource, record)
     })
 }

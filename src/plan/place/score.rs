@@ -13,6 +13,7 @@ use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
 use hafen_state::{Override, OverrideKind};
+use std::fmt;
 
 /// One contribution to a score.
 #[derive(Debug, Clone)]
@@ -50,7 +51,35 @@ pub enum ScoreSource<'a> {
     /// The promotion score that the agent set, by the name of the attribute; None: the agent set none.
     PromotionScore(Option<String>),
     /// Why the copy is never promoted, whatever the scores are.
-    PromotionBanned(&'static str),
+    PromotionBanned(PromotionBan),
+}
+
+/// Why a copy must not be promoted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PromotionBan {
+    TargetRole,
+    DemotedAfterFailure,
+    NoQuorum,
+    NoTicket,
+    /// An operator has moved the promoted role to another node, where the copy is still starting.
+    MovePending,
+    MembersMissing,
+    /// The copy may lack data. The text is from [`hafen_state::State::behind_reason`].
+    Behind(&'static str),
+}
+
+impl fmt::Display for PromotionBan {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::TargetRole => "targetRole is Unpromoted",
+            Self::DemotedAfterFailure => "it failed there (onFail: Demote)",
+            Self::NoQuorum => "the quorum is lost (quorumLoss: Demote)",
+            Self::NoTicket => "its ticket is not held",
+            Self::MovePending => "an operator has moved it to a node where it is starting",
+            Self::MembersMissing => "not all of its members run there",
+            Self::Behind(reason) => reason,
+        })
+    }
 }
 
 /// The sum of all parts of a resource's score, per node. Bans are included.
