@@ -12,6 +12,7 @@ use crate::order::graph::{EdgeStrength, StepKind};
 use crate::order::intents::{ClaimDisposition, PredecessorIndex};
 use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use hafen_model::{InstanceId, OrderAction, OrderStrength, Reason, Role};
@@ -86,7 +87,8 @@ impl StepGraphBuilder<'_, '_> {
             self.intents.instances[then.instance].claims.iter().any(|(live_claim, _)| live_claim.node == node)
         };
         let is_migration = matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom);
-        let first_goes_down = matches!(first.kind, StepKind::Stop | StepKind::Demote) && !self.ctx.pacemaker_preview;
+        let first_goes_down =
+            matches!(first.kind, StepKind::Stop | StepKind::Demote) && !self.ctx.quirks.has(Quirk::MigrationAsMove);
         is_migration
             && first_goes_down
             && ordering.is_stacked()
@@ -99,7 +101,7 @@ impl StepGraphBuilder<'_, '_> {
     /// the instance is unmanaged and has not failed, or if the order names a group or a clone.
     fn blocks_stop(&self, ordering: &OrderEdge, live_claim: &LiveClaim<'_>, reason: &Reason) -> bool {
         let is_only_unmanaged = *reason == Reason::Unmanaged && live_claim.claim.failure.is_none();
-        !self.ctx.pacemaker_preview
+        !self.ctx.quirks.has(Quirk::RestartPropagation)
             || ordering.pairing == InstancePairing::SameInstance
             || (ordering.is_direct && !is_only_unmanaged)
     }
@@ -125,7 +127,7 @@ impl StepGraphBuilder<'_, '_> {
         // For Pacemaker (`outline`), a start in a group would restart the later members that already run, so it is
         // blocked too.
         let would_restart_group = |first: &InstanceStep| {
-            self.ctx.pacemaker_preview
+            self.ctx.quirks.has(Quirk::RestartPropagation)
                 && ordering.pairing == InstancePairing::SameInstance
                 && first.kind == StepKind::Start
         };

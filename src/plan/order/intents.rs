@@ -10,6 +10,7 @@
 //! Deliberately absent: the order of the actions (see `order`).
 
 use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
@@ -72,7 +73,7 @@ impl InstanceIntent<'_> {
                 Phase::Promoting | Phase::Demoting => !needs_promoted,
                 Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
                 // For Pacemaker (`outline`), a start that has begun counts as done.
-                Phase::Starting => ctx.pacemaker_preview,
+                Phase::Starting => ctx.quirks.has(Quirk::NothingIsUnknown),
                 Phase::Stopping => false,
             };
             let is_left_alone = matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt);
@@ -201,7 +202,7 @@ fn decide_dispositions<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge], inten
         }
         intent.migrates_live = may_migrate(ctx, intent);
     }
-    if !ctx.pacemaker_preview {
+    if !ctx.quirks.has(Quirk::MigrationAsMove) {
         cancel_ordered_migrations(ctx, orderings, intents);
     }
 }
@@ -245,7 +246,7 @@ fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
     // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live` allows
     // it.
     let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
-    let is_supported = ctx.pacemaker_preview
+    let is_supported = ctx.quirks.has(Quirk::MigrationAsMove)
         || ctx.state.feature_level >= MIGRATION_LEVEL
             && !is_leased(target)
             && !is_leased(live_claim.node)
@@ -283,7 +284,7 @@ fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &Insta
     let demotes = |first: &InstanceIntent<'_>| is_promoted(first) && (stops(first) || !first.wants_promoted());
     if ordering.waits_for_promotion()
         && ordering.is_stacked()
-        && !ctx.pacemaker_preview
+        && !ctx.quirks.has(Quirk::MigrationAsMove)
         && predecessors().any(promotes)
         && predecessors().any(demotes)
     {
@@ -291,7 +292,7 @@ fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &Insta
     }
     match ctx.resources[ordering.first].clone {
         Some(_) => !(predecessors().any(stops) && predecessors().any(starts)),
-        None if ctx.pacemaker_preview => !predecessors().any(|first| stops(first) && starts(first)),
+        None if ctx.quirks.has(Quirk::MigrationAsMove) => !predecessors().any(|first| stops(first) && starts(first)),
         None => !predecessors().any(|first| stops(first) || starts(first)),
     }
 }
@@ -330,7 +331,10 @@ fn disposition_of<'a>(
     let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
     let is_multiply_active = ctx.is_multiply_active(resource);
-    if ctx.pacemaker_preview && is_multiply_active && resource_info.spec.multiple_active == MultipleActive::Block {
+    if ctx.quirks.has(Quirk::MultipleActiveAsWhole)
+        && is_multiply_active
+        && resource_info.spec.multiple_active == MultipleActive::Block
+    {
         return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
     }
     // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
@@ -353,7 +357,7 @@ fn disposition_of<'a>(
         };
     }
     // The claim on the other node is gone, so it is unknown how far the migration got.
-    if claim.phase.is_migrating() && !ctx.pacemaker_preview {
+    if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationAsMove) {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
     match resource_info.spec.multiple_active {
@@ -361,7 +365,9 @@ fn disposition_of<'a>(
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
         // Pacemaker (`outline`) reports a restart even for the instance that it leaves running.
-        MultipleActive::StopUnexpected if is_multiply_active && ctx.pacemaker_preview && !live_claim.is_ending() => {
+        MultipleActive::StopUnexpected
+            if is_multiply_active && ctx.quirks.has(Quirk::MultipleActiveAsWhole) && !live_claim.is_ending() =>
+        {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
         MultipleActive::Block if is_multiply_active => return ClaimDisposition::LeaveAlone(Reason::MultipleActive),
@@ -403,7 +409,7 @@ fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) ->
     let awaits_check = |live_claim: &LiveClaim<'_>| {
         !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
     };
-    !ctx.pacemaker_preview && intent.claims.iter().any(|(live_claim, _)| awaits_check(live_claim))
+    !ctx.quirks.has(Quirk::MigrationAsMove) && intent.claims.iter().any(|(live_claim, _)| awaits_check(live_claim))
 }
 
 /// Whether a running instance must wait before it leaves, because the other end of its last migration is still being
@@ -473,7 +479,7 @@ fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut
             requirements_by_first.entry(ordering.first).or_default().push(alternatives.clone());
         }
     }
-    if ctx.pacemaker_preview {
+    if ctx.quirks.has(Quirk::RestartPropagation) {
         propagate_stop_orders(ctx, orderings, intents);
     }
     let mut nodes_by_connection: BTreeMap<ResourceIdx, Vec<NodeIdx>> = BTreeMap::new();
@@ -602,7 +608,7 @@ fn propagate_requirement(
             // it has left.
             let migration = ctx
                 .active_migration(ordering.then)
-                .filter(|_| live_claim.claim.phase.is_migration_source() && !ctx.pacemaker_preview);
+                .filter(|_| live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove));
             let node = migration.map_or(live_claim.node, |(_, target)| target);
             if !supports.iter().any(|support| support.is_supported(ctx, intents, then, node)) {
                 unsupported_claims.push((then, claim_index));
@@ -661,10 +667,12 @@ impl<'l> RequirementSupport<'l> {
             |first: &InstanceIntent<'_>| first.claims.iter().map(|(live_claim, _)| live_claim.node).collect::<Vec<_>>();
         let changing_nodes = match primitive_needs_clone && !needs_promoted {
             false => BTreeSet::new(),
-            true if ctx.pacemaker_preview => first_instances().filter_map(InstanceIntent::start_node).collect(),
+            true if ctx.quirks.has(Quirk::RestartPropagation) => {
+                first_instances().filter_map(InstanceIntent::start_node).collect()
+            }
             true => first_instances().filter(stops).flat_map(claimed_nodes).collect(),
         };
-        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.pacemaker_preview;
+        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::NothingIsUnknown);
         let clone_needs_clone = needs_clone && then_is_clone;
         Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
     }
@@ -723,13 +731,16 @@ impl PredecessorSummary {
         Self {
             // For Pacemaker (`outline`) nothing is unknown: a stuck instance that failed does not run, and a lost node
             // is gone.
-            any_unknown: !ctx.pacemaker_preview && any_predecessor(&|first| first.has_unknown_outcome()),
+            any_unknown: !ctx.quirks.has(Quirk::NothingIsUnknown)
+                && any_predecessor(&|first| first.has_unknown_outcome()),
             any_stopping: any_predecessor(&|first| first.is_stopping() || (needs_promoted && first.is_demoted())),
-            any_restarting: any_predecessor(&|first| match (ctx.pacemaker_preview, needs_promoted) {
-                (true, false) => first.start_node().is_some(),
-                (true, true) => first.is_stopping() && first.wants_promoted(),
-                (false, _) => first.is_stopping() && first.assigned.is_some(),
-            }),
+            any_restarting: any_predecessor(
+                &|first| match (ctx.quirks.has(Quirk::RestartPropagation), needs_promoted) {
+                    (true, false) => first.start_node().is_some(),
+                    (true, true) => first.is_stopping() && first.wants_promoted(),
+                    (false, _) => first.is_stopping() && first.assigned.is_some(),
+                },
+            ),
             any_stays_up: any_predecessor(&stays_up),
             up_or_assigned_count: predecessors.iter().filter(is_up_or_assigned).count(),
         }

@@ -23,6 +23,7 @@ use crate::Verdict;
 use crate::index::{IndexVec, InstanceIdx, InstanceStepIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::fencing::fencing_verdict;
 use crate::place::nodes::{FenceMethod, NodeAvailability};
@@ -129,12 +130,14 @@ impl StepGraphBuilder<'_, '_> {
         let intents = self.intents;
         for (live_claim, disposition) in &intents.instances[instance].claims {
             match disposition {
-                ClaimDisposition::Stay if !self.ctx.pacemaker_preview && live_claim.claim.phase.is_migrating() => {
+                ClaimDisposition::Stay
+                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase.is_migrating() =>
+                {
                     self.continue_migration(instance, live_claim)
                 }
                 ClaimDisposition::Stay => self.add_steps_to_stay(instance, live_claim),
                 ClaimDisposition::Stop(reason)
-                    if !self.ctx.pacemaker_preview && intents.instances[instance].migrates_live =>
+                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && intents.instances[instance].migrates_live =>
                 {
                     self.add_migration_steps(instance, live_claim, reason);
                 }
@@ -197,8 +200,12 @@ impl StepGraphBuilder<'_, '_> {
             failure.action == hafen_model::ActionKind::Monitor && failure.kind != hafen_state::FailureKind::Died
         });
         // The demotion of a unit would be a restart, just before its stop.
-        let claimed_definition =
-            self.ctx.state.definitions.get(&claim.definition).filter(|_| !self.ctx.pacemaker_preview);
+        let claimed_definition = self
+            .ctx
+            .state
+            .definitions
+            .get(&claim.definition)
+            .filter(|_| !self.ctx.quirks.has(Quirk::IgnoresStartDefinition));
         let can_demote = can_demote
             && !claimed_definition.is_some_and(|claimed_definition| {
                 matches!(claimed_definition.resource.agent, AgentRef::Systemd { .. })
@@ -246,8 +253,9 @@ impl StepGraphBuilder<'_, '_> {
     fn pending_cleanup_failure(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let state = self.ctx.state;
         let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
-        let awaits_retry =
-            live_claim.claim.is_migration_cleanup() && record.retry_ms > state.now_ms && !self.ctx.pacemaker_preview;
+        let awaits_retry = live_claim.claim.is_migration_cleanup()
+            && record.retry_ms > state.now_ms
+            && !self.ctx.quirks.has(Quirk::MigrationAsMove);
         let failure =
             live_claim.claim.failure.as_ref().filter(|_| awaits_retry && state.feature_level >= SECTIONS_LEVEL)?;
         Some(Reason::FailedBlocked { what: failure.text.clone() })
@@ -322,7 +330,7 @@ impl StepGraphBuilder<'_, '_> {
     fn add_start_steps(&mut self, instance: InstanceIdx) {
         let intent = &self.intents.instances[instance];
         // With `outline`, plan a stop and a start; `transition` combines them into a migration.
-        if intent.migrates_live && !self.ctx.pacemaker_preview {
+        if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
             return;
         }
         let (Some(resource), Some((node, assigned))) = (intent.resource, intent.assigned) else { return };

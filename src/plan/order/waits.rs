@@ -9,6 +9,7 @@ use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::StepKind;
 use crate::order::intents::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::planted::{Planted, planted};
@@ -62,8 +63,9 @@ impl StepGraphBuilder<'_, '_> {
     /// a clone must stop before any copy starts.
     fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
-        let predates_clone =
-            |live_claim: &LiveClaim<'_>| live_claim.key.instance.number.is_none() && !self.ctx.pacemaker_preview;
+        let predates_clone = |live_claim: &LiveClaim<'_>| {
+            live_claim.key.instance.number.is_none() && !self.ctx.quirks.has(Quirk::IgnoresStartDefinition)
+        };
         resource_info.clone.is_none_or(|clone| {
             resource_info.claims.len() >= self.ctx.clones[clone].max_instances
                 || resource_info.claims.iter().any(predates_clone)
@@ -100,7 +102,7 @@ impl StepGraphBuilder<'_, '_> {
             for &node in &ctx.resources[resource].unprobed_nodes {
                 // With `outline`, an instance that already has a claim does not wait for probes.
                 let needs_probes = |start: &&InstanceStep| {
-                    !ctx.pacemaker_preview || self.intents.instances[start.instance].claims.is_empty()
+                    !ctx.quirks.has(Quirk::NothingIsUnknown) || self.intents.instances[start.instance].claims.is_empty()
                 };
                 let starts = starts.iter().filter(|start| start.kind != StepKind::Promote).filter(needs_probes);
                 let starts = starts.filter(|start| start.node == node || !planted(Planted::ProbedByOne));
@@ -122,7 +124,7 @@ impl StepGraphBuilder<'_, '_> {
                 }
             }
             // With `outline` the node is fenced first, so there is nothing to probe.
-            NodeAvailability::Suspect if self.ctx.pacemaker_preview => {}
+            NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::NothingIsUnknown) => {}
             NodeAvailability::Suspect => self.wait_for_fencing(node, start),
             NodeAvailability::Joining => {
                 self.block_step(start, Verdict::Wait(Reason::NotProbed { node: node_info.id.clone() }))

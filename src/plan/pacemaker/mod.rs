@@ -5,6 +5,7 @@
 //! `names`: the names of replicas in output.
 
 pub mod names;
+pub mod quirks;
 pub mod remote;
 pub mod sequence;
 pub mod tickets;

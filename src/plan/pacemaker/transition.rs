@@ -15,6 +15,7 @@ use crate::index::{IndexVec, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{Graph, StepKind};
 use crate::order::order_with_context;
 use crate::pacemaker::names::{DisplayNames, InstanceDisplay};
+use crate::pacemaker::quirks::Quirks;
 use crate::pacemaker::sequence::{SequencedEntry, sequence_entries};
 use crate::place::assign::{Assignment, assign_with_context};
 use crate::place::context::PlanContext;
@@ -99,7 +100,7 @@ pub enum TransitionOp {
 /// Plans once and follows that plan to its end.
 pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     let mut ctx = PlanContext::new(spec, state);
-    ctx.pacemaker_preview = true;
+    ctx.quirks = Quirks::for_preview(spec);
     let assignment = assign_with_context(&ctx);
     // Only the assignment changes, and the rest of a state is large.
     let mut committed_state =

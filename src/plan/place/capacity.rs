@@ -10,10 +10,11 @@
 
 use super::placer::colocation_factor as factor_of;
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::placer::{ColocationWalk, Placer, add_scores};
 use crate::place::reservations::{CapacityAmounts, add_amounts};
 use crate::place::score::{ScoreSource, visit_score_parts};
-use hafen_model::{Placement, Score, Scoring};
+use hafen_model::{Placement, Score};
 use std::collections::BTreeSet;
 
 impl<'a> Placer<'_, 'a> {
@@ -54,8 +55,8 @@ impl<'a> Placer<'_, 'a> {
         if ctx.spec.cluster.placement == Placement::Balanced {
             nodes.sort_by_cached_key(|node| self.count_emptier_nodes(*node));
         }
-        let capacity_share = (ctx.spec.cluster.scoring == Scoring::Plain)
-            .then(|| self.capacity_share(ctx.unit_of_resource[first_member]));
+        let capacity_share =
+            (!ctx.quirks.has(Quirk::NoReservations)).then(|| self.capacity_share(ctx.unit_of_resource[first_member]));
         capacity_share
             .into_iter()
             .chain([current_node_score])

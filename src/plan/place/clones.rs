@@ -10,6 +10,7 @@
 //! A copy of a group goes only to a node where every member may run.
 
 use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
 use crate::place::placer::{ColocationFilter, PlacedInstance, Placer, add_scores};
 use crate::place::score::ScoreSource;
@@ -71,7 +72,7 @@ impl Placer<'_, '_> {
         let trace = self.trace.take();
         let mandatory_scores = self.add_primary_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
         self.trace = trace;
-        if self.uses_pacemaker_scoring() {
+        if self.ctx.quirks.has(Quirk::PerInstanceScores) {
             self.add_promotion_scores(clone, &mut own_scores);
         }
         let scores = self.combined_scores(unit, own_scores.clone());
@@ -102,7 +103,7 @@ impl Placer<'_, '_> {
         scores: &NodeScores,
         slots: &CloneSlots,
     ) -> NodeScores {
-        if !self.uses_pacemaker_scoring() || self.avoids_single_instance(unit) {
+        if !self.ctx.quirks.has(Quirk::PerInstanceScores) || self.avoids_single_instance(unit) {
             return scores.clone();
         }
         let free_node_scores = own_scores
@@ -131,7 +132,7 @@ impl Placer<'_, '_> {
 
     /// For Pacemaker, the promotion score of a node that runs a copy attracts no other copy.
     fn remove_attraction(&self, clone: CloneIdx, other_nodes: impl Iterator<Item = NodeIdx>, scores: &mut NodeScores) {
-        if self.uses_pacemaker_scoring() && self.has_spare_nodes(clone) {
+        if self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
             let mut attraction = NodeScores::filled(Score::ZERO, scores.len());
             self.add_promotion_scores(clone, &mut attraction);
             other_nodes
@@ -154,7 +155,7 @@ impl Placer<'_, '_> {
         let sticky_members = members.iter().filter(|member| Some(**member) != clone_info.inner_resource);
         let stickiness =
             Score::new(sticky_members.map(|member| i64::from(self.ctx.resources[*member].spec.stickiness)).sum());
-        if clone_info.max_instances < slots.eligible_node_count() && !self.uses_pacemaker_scoring() {
+        if clone_info.max_instances < slots.eligible_node_count() && !self.ctx.quirks.has(Quirk::PerInstanceScores) {
             self.add_promotion_scores(clone, &mut scores);
         }
         for instance in instances.iter().filter(|instance| instance.is_pinned) {
@@ -185,7 +186,7 @@ impl Placer<'_, '_> {
             // there a failed copy may stay.
             let may_stay = instance.is_healthy || !clone_info.spec.globally_unique;
             // For Pacemaker, each copy asks for itself. Where every node has a copy, that would only renumber them.
-            let decides_alone = self.uses_pacemaker_scoring() && self.has_spare_nodes(clone);
+            let decides_alone = self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone);
             let has_no_better_node = if decides_alone {
                 better_node_count == 0
             } else {
@@ -339,7 +340,7 @@ impl Placer<'_, '_> {
             // For Pacemaker, an unmanaged member takes no place where it does not run.
             let resource_info = &self.ctx.resources[*member];
             if resource_info.is_managed
-                || !self.uses_pacemaker_scoring()
+                || !self.ctx.quirks.has(Quirk::PartialGroups)
                 || resource_info.claims.iter().any(|live_claim| live_claim.node == node)
             {
                 self.account_instance(*member, connection_host.unwrap_or(node));
@@ -556,7 +557,8 @@ impl CloneSlots {
         current_node: Option<NodeIdx>,
     ) -> Option<NodeIdx> {
         let is_candidate = |node: &NodeIdx| {
-            self.free_by_node[*node] > 0 && (!placer.uses_pacemaker_scoring() || !scores[*node].is_never())
+            self.free_by_node[*node] > 0
+                && (!placer.ctx.quirks.has(Quirk::PerInstanceScores) || !scores[*node].is_never())
         };
         scores.indexes().filter(is_candidate).min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
     }

@@ -6,8 +6,9 @@
 //! Deliberately absent: the effect of a tie on the scores (see `placer`).
 
 use crate::index::{ColocationIdx, IndexVec, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
-use hafen_model::{Influence, Role, Score, Scoring};
+use hafen_model::{Influence, Role, Score};
 
 /// A colocation between two units.
 #[derive(Debug, Clone, Copy)]
@@ -38,8 +39,8 @@ impl<'a> PlanContext<'a> {
         for (name, colocation) in &self.spec.colocations {
             let score = colocation.strength.score(colocation.weight);
             // For Pacemaker, a copy of a group is there as soon as its first member is.
-            let follows_first_member = self.spec.cluster.scoring == Scoring::Pacemaker
-                && self.spec.clones.contains_key(&colocation.with.resource);
+            let follows_first_member =
+                self.quirks.has(Quirk::PartialGroups) && self.spec.clones.contains_key(&colocation.with.resource);
             let primary = match score.is_infinite() && !follows_first_member {
                 true => self.last_member_of(&colocation.with.resource),
                 false => self.first_member_of(&colocation.with.resource),
@@ -77,7 +78,7 @@ impl<'a> PlanContext<'a> {
             if let Some(first_member) =
                 group.and_then(|group| self.first_member_of(group)).filter(|first_member| *first_member != dependant)
                 && crosses_groups
-                && self.spec.cluster.scoring == Scoring::Plain
+                && !self.quirks.has(Quirk::PartialGroups)
                 && (score.is_infinite() || score.is_never())
             {
                 edges.push(ColocationEdge {

@@ -10,6 +10,7 @@
 //! Deliberately absent: scores and decisions. Everything here is linear in the size of its input.
 
 use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::pacemaker::remote::classify_remote_nodes;
 use crate::place::file_sets::are_files_pending;
 use crate::place::nodes::{
@@ -18,7 +19,7 @@ use crate::place::nodes::{
 use hafen_model::{
     AgentRef, Bundle, BundlePart, CloneSpec, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location, LogIndex,
     MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource, ResourceId, Score,
-    Scoring, Spec, TargetRole,
+    Spec, TargetRole,
 };
 use hafen_state::{
     Assignment, Claim, ClaimKey, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, RELOAD_LEVEL,
@@ -43,10 +44,8 @@ pub struct PlanContext<'a> {
     pub unit_of_resource: IndexVec<ResourceIdx, UnitIdx>,
     /// Claims on resources that are not in the spec.
     pub orphan_claims: Vec<LiveClaim<'a>>,
-    /// Plan as Pacemaker does, for `transition`. A running cluster never plans like this, because it must wait for
-    /// evidence. For example, lost nodes need not report on a resource before it starts elsewhere, unless it requires
-    /// fencing; and every resource that can migrate live does.
-    pub pacemaker_preview: bool,
+    /// In which respects this plan follows Pacemaker's rules.
+    pub quirks: Quirks,
     /// At least one resource uses some of its node's capacity.
     pub uses_capacity: bool,
     /// Nodes that must be fenced because a ticket was lost, and the reason.
@@ -147,7 +146,7 @@ impl<'a> PlanContext<'a> {
             units: IndexVec::default(),
             unit_of_resource: IndexVec::filled(UnitIdx::new(0), spec.resources.len()),
             orphan_claims: Vec::new(),
-            pacemaker_preview: false,
+            quirks: Quirks::for_cluster(spec),
             ticket_fence_reasons: BTreeMap::new(),
             uses_capacity: spec.resources.values().any(|resource| !resource.utilization.is_empty()),
         };
@@ -547,7 +546,7 @@ impl<'a> PlanContext<'a> {
     /// be promoted, nor the other way round.
     fn agrees_on_promotable(&self, resource: ResourceIdx, claimed_definition: &InstanceDefinition) -> bool {
         let was_promotable = claimed_definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
-        self.pacemaker_preview
+        self.quirks.has(Quirk::IgnoresStartDefinition)
             || was_promotable.is_none_or(|was_promotable| was_promotable == self.is_promotable(resource))
     }
 
@@ -555,7 +554,8 @@ impl<'a> PlanContext<'a> {
     pub fn active_migration(&self, resource: ResourceIdx) -> Option<(NodeIdx, NodeIdx)> {
         let claims = &self.resources[resource].claims;
         // A failed migration ends on both nodes. Pacemaker (`outline`) continues it.
-        let is_usable = |live_claim: &&LiveClaim<'_>| self.pacemaker_preview || live_claim.claim.failure.is_none();
+        let is_usable =
+            |live_claim: &&LiveClaim<'_>| self.quirks.has(Quirk::MigrationAsMove) || live_claim.claim.failure.is_none();
         let find_by_phase = |phase_matches: &dyn Fn(Phase) -> bool| {
             claims.iter().filter(is_usable).find(|live_claim| phase_matches(live_claim.claim.phase))
         };
@@ -569,7 +569,7 @@ impl<'a> PlanContext<'a> {
     /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
     /// about to end. Pacemaker (`outline`) counts them.
     pub fn is_multiply_active(&self, resource: ResourceIdx) -> bool {
-        let is_active = |live_claim: &&LiveClaim<'_>| match self.pacemaker_preview {
+        let is_active = |live_claim: &&LiveClaim<'_>| match self.quirks.has(Quirk::MultipleActiveAsWhole) {
             true => live_claim.claim.phase != Phase::Stopping,
             false => !live_claim.is_ending(),
         };
@@ -585,7 +585,7 @@ impl<'a> PlanContext<'a> {
         let resource_info = &self.resources[resource];
         if self.spec.cluster.drift_policy == DriftPolicy::Correct
             || resource_info.clone.is_some()
-            || self.pacemaker_preview
+            || self.quirks.has(Quirk::StickyOnlyWhileActive)
         {
             return None;
         }
@@ -602,16 +602,16 @@ impl<'a> PlanContext<'a> {
     /// that is active more than once alone everywhere.
     pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.resources[resource];
-        self.pacemaker_preview
+        self.quirks.has(Quirk::MultipleActiveAsWhole)
             && resource_info.clone.is_none()
             && resource_info.claims.iter().any(|live_claim| self.nodes[live_claim.node].in_maintenance)
     }
 
     /// Whether a node with this sum of scores may run an instance.
     pub fn score_allows_placement(&self, score: Score) -> bool {
-        match self.spec.cluster.scoring {
-            Scoring::Plain => !score.is_never(),
-            Scoring::Pacemaker => score >= Score::ZERO,
+        match self.quirks.has(Quirk::NegativeScoreBans) {
+            false => !score.is_never(),
+            true => score >= Score::ZERO,
         }
     }
 
@@ -624,8 +624,9 @@ impl<'a> PlanContext<'a> {
     /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
     /// does the target of a migration in an outline, whose claims have no age.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
-        let is_migration_target =
-            |live_claim: &LiveClaim<'_>| self.pacemaker_preview && live_claim.claim.phase == Phase::MigratingFrom;
+        let is_migration_target = |live_claim: &LiveClaim<'_>| {
+            self.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase == Phase::MigratingFrom
+        };
         let sort_key = |live_claim: &&LiveClaim<'_>| {
             (self.nodes[live_claim.node].is_unclean(), is_migration_target(live_claim), live_claim.claim.epoch)
         };

@@ -9,12 +9,12 @@
 //! at a time.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use crate::place::placer::Placer;
 use crate::place::requirements::enforce_requirements;
 use crate::place::reservations::{CapacityAmounts, Reservation, add_amounts};
-use hafen_model::Scoring;
 use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,7 +32,7 @@ pub fn solve_placement<'w, 'a>(
 ) -> Placer<'w, 'a> {
     let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIES };
     let placer = Placer::new(ctx, traced_unit);
-    let uses_reservations = ctx.uses_capacity && ctx.spec.cluster.scoring == Scoring::Plain;
+    let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoReservations);
     if !uses_reservations || planted(Planted::MovedServiceEvicts) {
         return search.run_placer(placer, &[]);
     }

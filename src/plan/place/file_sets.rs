@@ -1,9 +1,10 @@
 //! What files, `promoteIf`, `rejoin` and the disks of guests mean for the plan.
 
 use crate::index::{NodeIdx, ResourceIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::score::ScoreSource;
-use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Scoring, Spec};
+use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{BusyDisk, Phase, State};
 
 /// The promotion scores of the last primary and of a copy that has caught up. A Location with the usual weight of 100
@@ -104,8 +105,7 @@ impl<'a> PlanContext<'a> {
     ) {
         let resource_info = &self.resources[resource];
         // With Pacemaker's scoring a negative sum would bar the node.
-        for file_set in
-            self.spec.files.read_by(resource_info.id).filter(|_| self.spec.cluster.scoring == Scoring::Plain)
+        for file_set in self.spec.files.read_by(resource_info.id).filter(|_| !self.quirks.has(Quirk::NegativeScoreBans))
         {
             for (node, node_info) in self.nodes.iter_enumerated() {
                 let reason = self.state.file_error(self.spec, file_set, node_info.id);

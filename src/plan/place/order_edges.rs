@@ -8,6 +8,7 @@
 //! promoted also starts after that promotion.
 
 use crate::index::ResourceIdx;
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
 use hafen_state::SECTIONS_LEVEL;
@@ -101,7 +102,7 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
             orderings.extend(later_member_edges(ctx, order, ordering));
         }
     }
-    if !ctx.pacemaker_preview && ctx.state.feature_level >= SECTIONS_LEVEL {
+    if !ctx.quirks.has(Quirk::NoImpliedOrders) && ctx.state.feature_level >= SECTIONS_LEVEL {
         order_after_promotions(ctx, &mut orderings);
     }
     orderings

@@ -8,6 +8,7 @@
 //! scores decide.
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
 use crate::place::nodes::{FenceMethod, UnavailableReason};
 use crate::place::placer::{PlacedInstance, Placer};
@@ -18,7 +19,7 @@ use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 impl ResourceInfo<'_> {
     /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`state::migration`).
     pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
-        let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.pacemaker_preview;
+        let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.quirks.has(Quirk::MigrationAsMove);
         is_supported && self.spec.migratable && self.clone.is_none()
     }
 }
@@ -50,7 +51,7 @@ impl PlanContext<'_> {
     fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.state.feature_level < SECTIONS_LEVEL
-            || self.pacemaker_preview
+            || self.quirks.has(Quirk::StickyOnlyWhileActive)
             || resource_info.clone.is_some()
             || !resource_info.is_managed
         {

@@ -16,11 +16,12 @@
 //! `explain`).
 
 use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::reservations::{CapacityAmounts, Reservations, add_amounts};
 use crate::place::score::{BaseScores, ScoreSource, base_scores};
-use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Scoring};
+use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
 use std::borrow::Cow;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -161,19 +162,17 @@ impl<'w, 'a> Placer<'w, 'a> {
                 let priority_of = |first_member: Option<ResourceIdx>| {
                     first_member.map(|first_member| std::cmp::Reverse(ctx.resources[first_member].spec.priority))
                 };
-                let (strength, ranks) = match ctx.spec.cluster.scoring {
-                    Scoring::Plain => (
+                let (strength, ranks) = match ctx.quirks.has(Quirk::ColocationsByName) {
+                    false => (
                         colocation.score.value().abs(),
                         (ctx.document_rank(colocation.dependant), ctx.document_rank(colocation.primary)),
                     ),
-                    Scoring::Pacemaker => (0, Default::default()),
+                    true => (0, Default::default()),
                 };
                 // What depends on a whole group counts after what depends on its first member.
-                let names = match ctx.spec.cluster.scoring {
-                    Scoring::Plain => Default::default(),
-                    Scoring::Pacemaker => {
-                        (is_dependant_list && primary_is_group(colocation), pacemaker_sort_key(ctx, colocation))
-                    }
+                let names = match ctx.quirks.has(Quirk::ColocationsByName) {
+                    false => Default::default(),
+                    true => (is_dependant_list && primary_is_group(colocation), pacemaker_sort_key(ctx, colocation)),
                 };
                 (std::cmp::Reverse(strength), priority_of(dependant), priority_of(primary), ranks, names)
             });
@@ -358,13 +357,13 @@ impl<'w, 'a> Placer<'w, 'a> {
             PlacementUnit::Primitive(_) | PlacementUnit::Clone(_) => false,
         };
         // Each round: the ties to primaries, then those to dependants.
-        let rounds: &[[ColocationFilter; 2]] = match self.ctx.spec.cluster.scoring {
-            Scoring::Plain => &[[ColocationFilter::Mandatory; 2], [ColocationFilter::Advisory; 2]],
-            Scoring::Pacemaker if leads_group => &[
+        let rounds: &[[ColocationFilter; 2]] = match self.ctx.quirks.has(Quirk::ColocationsByName) {
+            false => &[[ColocationFilter::Mandatory; 2], [ColocationFilter::Advisory; 2]],
+            true if leads_group => &[
                 [ColocationFilter::Mandatory, ColocationFilter::Implied],
                 [ColocationFilter::Advisory, ColocationFilter::Explicit],
             ],
-            Scoring::Pacemaker => &[[ColocationFilter::All; 2]],
+            true => &[[ColocationFilter::All; 2]],
         };
         for &[primary_filter, dependant_filter] in rounds {
             scores = self.add_primary_scores(unit, scores, primary_filter);
@@ -419,7 +418,9 @@ impl<'w, 'a> Placer<'w, 'a> {
             };
             let is_repelling = colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone);
             let applies = !concerns_promotion
-                || (self.uses_pacemaker_scoring() && filter == ColocationFilter::All && is_repelling);
+                || (self.ctx.quirks.has(Quirk::PromotionColocations)
+                    && filter == ColocationFilter::All
+                    && is_repelling);
             let applies = applies
                 && (colocation.score < Score::ZERO
                     || colocation.score.is_infinite()
@@ -464,7 +465,9 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// node counts against every node. An interleaved clone heeds only one of them: the copy on its best node.
     fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
         let clone = match self.ctx.units[colocation.primary] {
-            PlacementUnit::Clone(clone) if self.uses_pacemaker_scoring() && !colocation.score.is_infinite() => {
+            PlacementUnit::Clone(clone)
+                if self.ctx.quirks.has(Quirk::PerInstanceScores) && !colocation.score.is_infinite() =>
+            {
                 &self.ctx.clones[clone]
             }
             PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => return vec![self.colocation_deltas(colocation)],
@@ -567,7 +570,8 @@ impl<'w, 'a> Placer<'w, 'a> {
         walk: &mut ColocationWalk,
     ) {
         // The nodes of a clone's copies are chosen already, and this only orders them (`copies`).
-        let only_ranks = matches!(self.ctx.units[primary], PlacementUnit::Clone(_)) && !self.uses_pacemaker_scoring();
+        let only_ranks = matches!(self.ctx.units[primary], PlacementUnit::Clone(_))
+            && !self.ctx.quirks.has(Quirk::PerInstanceScores);
         if self.passes_preferences(colocation) {
             self.add_preferences(only_ranks, colocation, factor, scores, walk);
         }
@@ -598,14 +602,17 @@ impl<'w, 'a> Placer<'w, 'a> {
         let has_good_node = |scores: &NodeScores| {
             scores.indexes().any(|node| scores[node] >= Score::ZERO && self.ctx.nodes[node].is_available())
         };
-        if only_ranks || has_good_node(&next_scores) || (!has_good_node(scores) && !self.uses_pacemaker_scoring()) {
+        if only_ranks
+            || has_good_node(&next_scores)
+            || (!has_good_node(scores) && !self.ctx.quirks.has(Quirk::DependantPreferences))
+        {
             *scores = next_scores;
             for edge in &self.dependant_edges[colocation.dependant] {
                 let next_colocation = self.colocations[*edge];
-                let inherited_factor = match self.ctx.spec.cluster.scoring {
+                let inherited_factor = match self.ctx.quirks.has(Quirk::DependantPreferences) {
                     // Of the colocations on the way, Pacemaker only heeds whether they attract.
-                    Scoring::Pacemaker if next_colocation.name.is_some() => factor.signum(),
-                    Scoring::Plain | Scoring::Pacemaker => factor,
+                    true if next_colocation.name.is_some() => factor.signum(),
+                    false | true => factor,
                 };
                 if self.passes_preferences(&next_colocation) {
                     self.add_preferences(
@@ -633,11 +640,11 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         let product = factor * f64::from(score.value());
         let away_from_zero = if product < 0.0 { product.floor() } else { product.ceil() };
-        let rounded = match self.ctx.spec.cluster.scoring {
-            Scoring::Plain => away_from_zero,
+        let rounded = match self.ctx.quirks.has(Quirk::DependantPreferences) {
+            false => away_from_zero,
             // Of the smallest preferences, Pacemaker only heeds whether the colocation attracts.
-            Scoring::Pacemaker if score != Score::ZERO && product.round() == 0.0 => factor.signum(),
-            Scoring::Pacemaker => product.round(),
+            true if score != Score::ZERO && product.round() == 0.0 => factor.signum(),
+            true => product.round(),
         };
         Score::new(rounded as i64)
     }
@@ -654,9 +661,9 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// primary already heeds the primaries that were placed before.
     fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
-        match (self.ctx.spec.cluster.scoring, self.resolved_edge_count[unit]) {
-            (Scoring::Plain, _) | (Scoring::Pacemaker, 0) => own_scores,
-            (Scoring::Pacemaker, resolved_count) => Cow::Owned(self.apply_colocations(
+        match (self.ctx.quirks.has(Quirk::DependantPreferences), self.resolved_edge_count[unit]) {
+            (false, _) | (true, 0) => own_scores,
+            (true, resolved_count) => Cow::Owned(self.apply_colocations(
                 &self.primary_edges[unit][..resolved_count],
                 own_scores.into_owned(),
                 ColocationFilter::All,
@@ -669,7 +676,8 @@ impl<'w, 'a> Placer<'w, 'a> {
     pub fn unit_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource)
-                if self.ctx.resources[resource].stop_reason.is_some() && !self.uses_pacemaker_scoring() =>
+                if self.ctx.resources[resource].stop_reason.is_some()
+                    && !self.ctx.quirks.has(Quirk::DependantPreferences) =>
             {
                 Cow::Owned(NodeScores::filled(Score::ZERO, self.ctx.nodes.len()))
             }
@@ -762,13 +770,15 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
     /// dependant's promoted role, except with Pacemaker's scoring.
     pub fn passes_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
-        self.uses_pacemaker_scoring() || colocation.dependant_role != Some(Role::Promoted)
+        self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
     }
 
     /// Whether what attracts a unit counts. For Pacemaker it does not if a clone has a copy for each node.
     fn has_node_choice(&self, unit: UnitIdx) -> bool {
         match self.ctx.units[unit] {
-            PlacementUnit::Clone(clone) => !self.uses_pacemaker_scoring() || self.has_spare_nodes(clone),
+            PlacementUnit::Clone(clone) => {
+                !self.ctx.quirks.has(Quirk::PerInstanceScores) || self.has_spare_nodes(clone)
+            }
             PlacementUnit::Primitive(_) => true,
         }
     }
@@ -777,10 +787,6 @@ impl<'w, 'a> Placer<'w, 'a> {
     pub fn has_spare_nodes(&self, clone: CloneIdx) -> bool {
         self.ctx.clones[clone].max_instances
             < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()
-    }
-
-    pub fn uses_pacemaker_scoring(&self) -> bool {
-        self.ctx.spec.cluster.scoring == Scoring::Pacemaker
     }
 
     /// Records for `explain` what was added to the scores of a unit.

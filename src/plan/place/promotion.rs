@@ -8,11 +8,12 @@
 //! their node; then copies that are promoted already come first, then lower numbers.
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::colocations::ColocationEdge;
 use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
 use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, add_scores, colocation_factor, score_delta};
 use crate::place::score::{PromotionBan, ScoreSource};
-use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Scoring, Strength, TargetRole};
+use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Strength, TargetRole};
 use hafen_state::{OverrideKind, Phase};
 use std::collections::BTreeMap;
 
@@ -24,10 +25,10 @@ impl<'a> Placer<'_, 'a> {
         // The clone's scores per node, with those of the units colocated with it.
         let trace = self.trace.take();
         let own_scores = self.clone_base_scores(clone);
-        let node_scores = match self.ctx.spec.cluster.scoring {
-            Scoring::Plain => self.combined_scores(unit, own_scores),
+        let node_scores = match self.ctx.quirks.has(Quirk::PromotionColocations) {
+            false => self.combined_scores(unit, own_scores),
             // What the clone itself is colocated with has chosen the nodes of its copies, and no more.
-            Scoring::Pacemaker => add_scores(&own_scores, &self.promotion_attraction(unit)),
+            true => add_scores(&own_scores, &self.promotion_attraction(unit)),
         };
         self.trace = trace;
         let is_bundle = self.ctx.clones[clone].bundle.is_some();
@@ -43,7 +44,7 @@ impl<'a> Placer<'_, 'a> {
                 let affects_eligibility = match &source {
                     ScoreSource::PromotionScore(_) | ScoreSource::HasData | ScoreSource::PromotionBanned(_) => true,
                     ScoreSource::Location(_) => delta >= Score::ZERO || !self.ctx.score_allows_placement(delta),
-                    ScoreSource::Primary(_) => delta.is_never() || self.ctx.spec.cluster.scoring == Scoring::Pacemaker,
+                    ScoreSource::Primary(_) => delta.is_never() || self.ctx.quirks.has(Quirk::PromotionColocations),
                     // The wishes of others, and whatever else ranks the copies.
                     _ => false,
                 };
@@ -231,7 +232,7 @@ impl<'a> Placer<'_, 'a> {
             if colocation.dependant_role == Some(Role::Promoted) && self.placements[colocation.primary].is_some() {
                 let is_satisfied = self.nodes_satisfying(&colocation)[node];
                 let delta = match is_satisfied {
-                    _ if self.uses_pacemaker_scoring() && colocation.score > Score::ZERO => {
+                    _ if self.ctx.quirks.has(Quirk::PromotionColocations) && colocation.score > Score::ZERO => {
                         self.pacemaker_attraction(&colocation, node, is_satisfied, has_agent_score)
                     }
                     true if colocation.score.is_infinite() => continue,
@@ -276,7 +277,7 @@ impl Placer<'_, '_> {
         has_agent_score: bool,
     ) -> Score {
         let primary_is_clone = matches!(self.ctx.units[colocation.primary], PlacementUnit::Clone(_));
-        let may_promote = has_agent_score || self.ctx.pacemaker_preview;
+        let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::NothingIsUnknown);
         if colocation.score.is_infinite() {
             let may_promote = may_promote && !primary_is_clone;
             return match is_satisfied {
@@ -313,7 +314,7 @@ impl Placer<'_, '_> {
 
 /// Whether a copy is promoted on its node. For Pacemaker, a copy that moves counts too.
 fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &PlacedInstance) -> bool {
-    let node_counts = |node: NodeIdx| Some(node) == instance.node || ctx.spec.cluster.scoring == Scoring::Pacemaker;
+    let node_counts = |node: NodeIdx| Some(node) == instance.node || ctx.quirks.has(Quirk::PromotionColocations);
     ctx.clones[clone].members.iter().any(|member| {
         ctx.resources[*member].claims.iter().any(|live_claim| {
             live_claim.key.instance.number == instance.number

@@ -7,11 +7,12 @@
 //! Invariant: afterwards no instance is assigned whose mandatory predecessor is assigned nowhere.
 
 use crate::index::{ColocationIdx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::compat::PartnerState;
-use hafen_model::{InstanceId, OrderAction, Reason, Role, Scoring};
+use hafen_model::{InstanceId, OrderAction, Reason, Role};
 use hafen_state::{Precondition, PreconditionPhase};
 use std::collections::BTreeSet;
 
@@ -32,7 +33,7 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
             .filter(|edge| placer.colocations[*edge].score.is_infinite())
             .map(PlacementRule::Colocation),
     );
-    if placer.ctx.spec.cluster.scoring == Scoring::Plain {
+    if !placer.ctx.quirks.has(Quirk::PartialGroups) {
         let groups = placer.ctx.spec.groups.keys().map(|group| placer.ctx.members(group));
         rules.extend(groups.filter(|members| members.len() > 1).map(PlacementRule::WholeGroup));
     }

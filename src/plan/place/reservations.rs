@@ -5,6 +5,7 @@
 //! colocation.
 
 use crate::index::{ColocationIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::{Placer, add_scores};
 use crate::place::score::ScoreSource;
@@ -110,7 +111,7 @@ impl Placer<'_, '_> {
     pub fn protect_dependants(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
         let ctx = self.ctx;
         let PlacementUnit::Primitive(resource) = ctx.units[unit] else { return scores };
-        if self.uses_pacemaker_scoring() {
+        if self.ctx.quirks.has(Quirk::NoReservations) {
             return scores;
         }
         let mut evicted = self.dependants_evicted_by(unit, resource);

@@ -9,9 +9,10 @@
 //! Deliberately absent: colocation (see `placer`) and promotion (see `roles`).
 
 use crate::index::{IndexVec, NodeIdx, NodeScores, ResourceIdx};
+use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
-use hafen_model::{Discovery, DiskId, Role, Score, Scoring, Strength};
+use hafen_model::{Discovery, DiskId, Role, Score, Strength};
 use hafen_state::{Override, OverrideKind};
 use std::fmt;
 
@@ -175,12 +176,12 @@ fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> 
 pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeIdx> {
     let resource_info = &ctx.resources[resource];
     // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker (`outline`) drops it.
-    if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.pacemaker_preview) {
+    if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.quirks.has(Quirk::StickyOnlyWhileActive)) {
         return None;
     }
     if let Some((_, target)) = ctx.active_migration(resource) {
         // For Pacemaker, the resource is at home nowhere until it has arrived.
-        let sticks_to_target = !ctx.pacemaker_preview || ctx.spec.cluster.scoring == Scoring::Plain;
+        let sticks_to_target = !ctx.quirks.has(Quirk::NotStickyWhileMigrating);
         return sticks_to_target.then_some(target);
     }
     match resource_info.claims.as_slice() {
