@@ -49,6 +49,7 @@ pub use pacemaker::sequence::SequencedEntry;
 pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
 pub use place::assign::{Assignment, assign};
 pub use place::fencing::FenceDecision;
+pub use place::promotion::promotion_attribute_name;
 pub use place::runnable::mark_not_runnable;
 pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 

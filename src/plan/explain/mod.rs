@@ -152,7 +152,7 @@ fn dependant_contributions(
                 .iter()
                 .map(|colocation| &placer.colocations[*colocation])
                 .filter(|colocation| colocation.name == name);
-            colocations.filter_map(|colocation| placer.first_member_of_unit(colocation.dependant)).collect()
+            colocations.filter_map(|colocation| placer.ctx.first_member_of_unit(colocation.dependant)).collect()
         }
     };
     dependants.retain(|dependant| *dependant != first_member);
@@ -180,7 +180,7 @@ fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: UnitIdx) -> Vec
     let mut explanations = Vec::new();
     for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_parts) {
         let instance = placer.placements[unit].iter().flatten().find(|instance| instance.number == *number);
-        let (Some(instance), Some(first_member)) = (instance, placer.first_member_of_unit(unit)) else { continue };
+        let (Some(instance), Some(first_member)) = (instance, placer.ctx.first_member_of_unit(unit)) else { continue };
         let Some(node) = instance.node else { continue };
         let id = ctx.resources[first_member].id;
         explanations.push(PromotionExplanation {

@@ -97,7 +97,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Whether an instance that cannot be stopped prevents the stop of what it needs.
     ///
-    /// It always does, except for Pacemaker (`outline`). Outside of groups, Pacemaker lets the needed resource stop if
+    /// It always does, except for Pacemaker. Outside of groups, Pacemaker lets the needed resource stop if
     /// the instance is unmanaged and has not failed, or if the order names a group or a clone.
     fn blocks_stop(&self, ordering: &OrderEdge, live_claim: &LiveClaim<'_>, reason: &Reason) -> bool {
         let is_only_unmanaged = *reason == Reason::Unmanaged && live_claim.claim.failure.is_none();
@@ -124,7 +124,7 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         let reverse_kind = step_kind_of(ordering.first_action.opposite());
-        // For Pacemaker (`outline`), a start in a group would restart the later members that already run, so it is
+        // For Pacemaker, a start in a group would restart the later members that already run, so it is
         // blocked too.
         let would_restart_group = |first: &InstanceStep| {
             self.ctx.quirks.has(Quirk::RestartPropagation)

@@ -15,7 +15,6 @@ use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use crate::place::reasons::reason_for_leaving;
-use crate::place::requirements::position_in_unit;
 use hafen_model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
 use hafen_state::claims::migration::MIGRATION_LEVEL;
 use hafen_state::{AssignedPlacement, ClaimFailure, Phase};
@@ -72,7 +71,7 @@ impl InstanceIntent<'_> {
                 Phase::Running => true,
                 Phase::Promoting | Phase::Demoting => !needs_promoted,
                 Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
-                // For Pacemaker (`outline`), a start that has begun counts as done.
+                // For Pacemaker, a start that has begun counts as done.
                 Phase::Starting => ctx.quirks.has(Quirk::NothingIsUnknown),
                 Phase::Stopping => false,
             };
@@ -350,7 +349,7 @@ fn disposition_of<'a>(
     if let Some(reason) = &resource_info.stop_reason {
         return ClaimDisposition::Stop(reason.clone());
     }
-    if let Some((_, target)) = ctx.active_migration(resource) {
+    if let Some(target) = ctx.migration_target(resource) {
         return match intent.assigned.is_some_and(|(node, _)| node == target) {
             true => ClaimDisposition::Stay,
             false => ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() }),
@@ -364,7 +363,7 @@ fn disposition_of<'a>(
         MultipleActive::StopStart | MultipleActive::StopOnly if is_multiply_active && !live_claim.is_ending() => {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
-        // Pacemaker (`outline`) reports a restart even for the instance that it leaves running.
+        // Pacemaker reports a restart even for the instance that it leaves running.
         MultipleActive::StopUnexpected
             if is_multiply_active && ctx.quirks.has(Quirk::MultipleActiveAsWhole) && !live_claim.is_ending() =>
         {
@@ -442,7 +441,7 @@ fn would_be_placed_on<'a>(
                 for instance in first_instances
                     .iter()
                     .flatten()
-                    .filter(|instance| instance.running_members > position_in_unit(ctx, member))
+                    .filter(|instance| instance.running_members > ctx.position_in_unit(member))
                 {
                     let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };
                     placed.extend(instance.node.map(|node| (id, node)));
@@ -546,7 +545,7 @@ fn propagate_connection_stop(
     changed
 }
 
-/// Pacemaker (`outline`) reads a required order of two stops like this: whenever the first resource stops, so does the
+/// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the
 /// second.
 fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
     let orders_two_stops = |ordering: &&OrderEdge| {
@@ -606,10 +605,10 @@ fn propagate_requirement(
             });
             // If the instance is leaving by migration, its new node counts. What it needs on the old node stays until
             // it has left.
-            let migration = ctx
-                .active_migration(ordering.then)
-                .filter(|_| live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove));
-            let node = migration.map_or(live_claim.node, |(_, target)| target);
+            let mut node = live_claim.node;
+            if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove) {
+                node = ctx.migration_target(ordering.then).unwrap_or(node);
+            }
             if !supports.iter().any(|support| support.is_supported(ctx, intents, then, node)) {
                 unsupported_claims.push((then, claim_index));
             }
@@ -705,7 +704,7 @@ impl<'l> RequirementSupport<'l> {
             // them.
             return summary.up_or_assigned_count >= min_instances as usize;
         }
-        // Without `interleave`, one copy that restarts restarts all dependants. For Pacemaker (`outline`), a copy that
+        // Without `interleave`, one copy that restarts restarts all dependants. For Pacemaker, a copy that
         // only starts does so too.
         let all_restart = self.clone_needs_clone && summary.any_restarting;
         summary.any_stays_up && !all_restart && !self.changing_nodes.contains(&node)
@@ -729,7 +728,7 @@ impl PredecessorSummary {
             stays_up(&intents.instances[**first]) || intents.instances[**first].assigned.is_some()
         };
         Self {
-            // For Pacemaker (`outline`) nothing is unknown: a stuck instance that failed does not run, and a lost node
+            // For Pacemaker nothing is unknown: a stuck instance that failed does not run, and a lost node
             // is gone.
             any_unknown: !ctx.quirks.has(Quirk::NothingIsUnknown)
                 && any_predecessor(&|first| first.has_unknown_outcome()),

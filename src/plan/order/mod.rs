@@ -25,8 +25,8 @@ use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents, decide_intents};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext};
-use crate::place::fencing::fencing_verdict;
-use crate::place::nodes::{FenceMethod, NodeAvailability};
+use crate::place::fencing::unclean_node_verdict;
+use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
@@ -114,7 +114,8 @@ impl StepGraphBuilder<'_, '_> {
                 .iter()
                 .filter(|node| ctx.nodes[**node].availability == NodeAvailability::Online)
             {
-                let key = ClaimKey { instance: ctx.probe_instance(resource), node: ctx.nodes[node].id.clone() };
+                let key =
+                    ClaimKey { instance: ctx.representative_instance(resource), node: ctx.nodes[node].id.clone() };
                 let reason = Reason::NotProbed { node: key.node.clone() };
                 let probe = self.ensure_vertex(StepKind::Probe, key, reason, false);
                 self.probes_by_resource[resource].push((node, probe));
@@ -413,7 +414,7 @@ impl StepGraphBuilder<'_, '_> {
             let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
                 ClaimDisposition::LeaveAlone(reason) => Some(Verdict::Blocked(reason.clone())),
                 ClaimDisposition::Adopt => Some(Verdict::Wait(Reason::Placed)),
-                ClaimDisposition::AwaitEvidence => Some(self.unclean_node_verdict(live_claim.node)),
+                ClaimDisposition::AwaitEvidence => Some(unclean_node_verdict(self.ctx, live_claim.node)),
                 ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
             let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();
@@ -439,17 +440,6 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         self.graph.verdicts = verdicts;
-    }
-
-    fn unclean_node_verdict(&self, node: NodeIdx) -> Verdict {
-        let node_info = &self.ctx.nodes[node];
-        let node_index = node;
-        let node = node_info.id.clone();
-        match &node_info.fence_method {
-            FenceMethod::Device => fencing_verdict(self.ctx, node_index),
-            FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
-            FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
-        }
     }
 
     /// Why an instance is assigned but has neither a claim nor a step: its assignment is about to change.

@@ -3,18 +3,16 @@
 //! Input: spec and state. Output: an [`Assignment`]; its [`changes`](Assignment::changes) are what the leader proposes.
 //!
 //! Each step works on the result of the step before: classify and index ([`PlanContext`]) → score and place, roles included
-//! ([`Placer`]) → take back what lacks something it needs (`needs`) → replace indexes by names → decide fencing →
-//! verdicts.
+//! ([`Placer`]) → revoke placements with unmet requirements → replace indexes by names → decide fencing → verdicts.
 //!
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
 use crate::Verdict;
-use crate::index::{IndexVec, ResourceIdx};
+use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
-use crate::place::fencing::{FenceDecision, awaited_nodes, decide_fencing, fencing_verdict};
-use crate::place::nodes::FenceMethod;
+use crate::place::fencing::{FenceDecision, awaited_nodes, decide_fencing, unclean_node_verdict};
 use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::requirements::{PlacedPredecessors, preconditions};
@@ -40,6 +38,7 @@ pub fn assign(spec: &Spec, state: &State) -> Assignment {
     assign_with_context(&PlanContext::new(spec, state))
 }
 
+/// Like [`assign`], for an input that is indexed already.
 pub fn assign_with_context(ctx: &PlanContext<'_>) -> Assignment {
     let orderings = order_edges(ctx);
     let placer = solve_placement(ctx, &orderings, None);
@@ -76,13 +75,16 @@ impl Assignment {
                     let committed = Committed { to: assigned, index: state.index, since_ms: state.now_ms };
                     state.assignment.insert(change.instance, committed);
                 }
-                None => _ = state.assignment.remove(&change.instance),
+                None => {
+                    state.assignment.remove(&change.instance);
+                }
             }
         }
         has_changed
     }
 }
 
+/// Whether two placements differ at most in their reasons.
 fn is_same_placement(a: Option<&AssignedPlacement>, b: Option<&AssignedPlacement>) -> bool {
     match (a, b) {
         (None, None) => true,
@@ -107,30 +109,49 @@ fn collect_placements(
     for (unit, instances) in placer.placements.iter_enumerated() {
         let members = ctx.members_of_unit(unit);
         for instance in instances.iter().flatten() {
-            for (position, member) in members.iter().enumerate() {
-                let id = InstanceId { resource: ctx.resources[*member].id.clone(), number: instance.number };
-                let node = instance.node.filter(|_| position < instance.running_members);
-                let is_connection =
-                    || ctx.resources[*member].clone.is_some_and(|clone| ctx.clones[clone].connection == Some(*member));
-                let node = instance.connection_node.filter(|_| node.is_some() && is_connection()).or(node);
-                let assigned = node.map(|node| {
-                    let (after, after_promote) = preconditions(placer, &requirements[*member], instance);
-                    let role = role_of(ctx, *member, instance);
-                    let reason = instance.reason.clone();
-                    AssignedPlacement { node: ctx.nodes[node].id.clone(), role, reason, after, after_promote }
-                });
-                placements.insert(id, assigned);
+            for (position, &member) in members.iter().enumerate() {
+                let id = ctx.instance_id(member, instance.number);
+                let Some(node) = node_of_member(ctx, instance, member, position) else {
+                    placements.insert(id, None);
+                    continue;
+                };
+                let (after, after_promote) = preconditions(placer, &requirements[member], instance);
+                let assigned = AssignedPlacement {
+                    node: ctx.nodes[node].id.clone(),
+                    role: role_of(ctx, member, instance),
+                    reason: instance.reason.clone(),
+                    after,
+                    after_promote,
+                };
+                placements.insert(id, Some(assigned));
             }
         }
     }
     placements
 }
 
+/// The node of the member at this position in a copy. None: that member does not run.
+fn node_of_member(
+    ctx: &PlanContext<'_>,
+    instance: &PlacedInstance,
+    member: ResourceIdx,
+    position: usize,
+) -> Option<NodeIdx> {
+    if position >= instance.running_members {
+        return None;
+    }
+    let node = instance.node?;
+    let is_connection = ctx.resources[member].clone.is_some_and(|clone| ctx.clones[clone].connection == Some(member));
+    Some(if is_connection { instance.connection_node.unwrap_or(node) } else { node })
+}
+
 fn role_of(ctx: &PlanContext<'_>, resource: ResourceIdx, instance: &PlacedInstance) -> Role {
-    match (ctx.is_promotable(resource), instance.is_promoted) {
-        (false, _) => Role::Started,
-        (true, false) => Role::Unpromoted,
-        (true, true) => Role::Promoted,
+    if !ctx.is_promotable(resource) {
+        Role::Started
+    } else if instance.is_promoted {
+        Role::Promoted
+    } else {
+        Role::Unpromoted
     }
 }
 
@@ -143,14 +164,14 @@ fn collect_verdicts(
     for (unit, instances) in placer.placements.iter_enumerated() {
         for member in ctx.members_of_unit(unit) {
             for instance in instances.iter().flatten() {
-                let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };
+                let id = ctx.instance_id(member, instance.number);
                 let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if instance.is_pinned => pinned_verdict(instance),
-                    // Others make room for it only after its node is proven off.
+                    // Others are evicted for it only after its node is proven off.
                     None if placer.lacking_capacity.contains_key(&unit) => {
                         let lost_node_verdict =
-                            claims.iter().find_map(|live_claim| unclean_node_verdict(ctx, live_claim));
+                            claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim));
                         lost_node_verdict.unwrap_or_else(|| unplaced_verdict(&instance.reason, claims))
                     }
                     None => unplaced_verdict(&instance.reason, claims),
@@ -161,7 +182,7 @@ fn collect_verdicts(
         }
     }
     for live_claim in &ctx.orphan_claims {
-        let lost_node_verdict = unclean_node_verdict(ctx, live_claim);
+        let lost_node_verdict = lost_claim_verdict(ctx, live_claim);
         let is_left_alone =
             ctx.state.is_unmanaged_under(ctx.spec, &live_claim.key.instance.resource, &live_claim.key.node);
         let verdict = if is_left_alone { Verdict::Blocked(Reason::Unmanaged) } else { Verdict::Act };
@@ -187,32 +208,26 @@ fn unplaced_verdict(reason: &Reason, claims: &[LiveClaim<'_>]) -> Verdict {
 }
 
 fn placed_verdict(ctx: &PlanContext<'_>, assigned: &AssignedPlacement, claims: &[LiveClaim<'_>]) -> Verdict {
-    if let Some(lost_node_verdict) = claims.iter().find_map(|live_claim| unclean_node_verdict(ctx, live_claim)) {
+    if let Some(lost_node_verdict) = claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim)) {
         return lost_node_verdict;
     }
-    match claims {
-        [live_claim] => {
-            let claim = live_claim.claim;
-            let has_assigned_role = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
-            let is_steady = claim.phase == Phase::Running && claim.failure.is_none();
-            let resource = ctx.resource_indexes.get(&live_claim.key.instance.resource);
-            let is_up_to_date = resource.is_none_or(|resource| ctx.has_current_definition(*resource, claim));
-            if live_claim.key.node == assigned.node && has_assigned_role && is_steady && is_up_to_date {
-                Verdict::Keep
-            } else {
-                Verdict::Act
-            }
-        }
-        [] | [_, _, ..] => Verdict::Act,
+    let [live_claim] = claims else { return Verdict::Act };
+    let claim = live_claim.claim;
+    let has_assigned_role = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
+    let is_steady = claim.phase == Phase::Running && claim.failure.is_none();
+    let resource = ctx.resource_indexes.get(&live_claim.key.instance.resource);
+    let is_up_to_date = resource.is_none_or(|resource| ctx.has_current_definition(*resource, claim));
+    if live_claim.key.node == assigned.node && has_assigned_role && is_steady && is_up_to_date {
+        Verdict::Keep
+    } else {
+        Verdict::Act
     }
 }
 
-fn unclean_node_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<Verdict> {
-    let node_info = &ctx.nodes[live_claim.node];
-    let node = node_info.id.clone();
-    node_info.is_unclean().then(|| match &node_info.fence_method {
-        FenceMethod::Device => fencing_verdict(ctx, live_claim.node),
-        FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node }),
-        FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
-    })
+/// The verdict for an instance with this claim. None: the claim's node is clean.
+fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<Verdict> {
+    if !ctx.nodes[live_claim.node].is_unclean() {
+        return None;
+    }
+    Some(unclean_node_verdict(ctx, live_claim.node))
 }

@@ -3,12 +3,13 @@
 //!
 //! Input: the [`PlanContext`]. Output: [`ColocationEdge`]s between units, in a fixed order.
 //!
-//! Deliberately absent: the effect of a tie on the scores (see `placer`).
+//! Deliberately absent: the effect of a colocation on the scores (see `placer`).
 
 use crate::index::{ColocationIdx, IndexVec, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
-use hafen_model::{Influence, Role, Score};
+use hafen_model::{Colocation, Influence, ResourceId, Role, Score};
+use std::cmp::Reverse;
 
 /// A colocation between two units.
 #[derive(Debug, Clone, Copy)]
@@ -28,105 +29,119 @@ pub struct ColocationEdge<'a> {
     pub has_influence: bool,
 }
 
+impl ColocationEdge<'_> {
+    /// Whether the two must, or must not, run together.
+    pub fn is_mandatory(&self) -> bool {
+        self.score.is_infinite() || self.score.is_never()
+    }
+
+    /// The share of a dependant's scores that counts for its primary, from -1 to 1.
+    pub fn factor(&self) -> f64 {
+        f64::from(self.score.value()) / f64::from(Score::INFINITY.value())
+    }
+
+    /// Sorts colocations: the strongest first, then by priority, then by the order of the resources' documents.
+    pub fn strength_sort_key(&self, ctx: &PlanContext<'_>) -> impl Ord + use<> {
+        let ranks = [ctx.document_rank(self.dependant), ctx.document_rank(self.primary)];
+        (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), ranks)
+    }
+
+    /// Sorts colocations by the priority of the dependant, then by that of the primary, the highest first.
+    pub fn priority_sort_key(&self, ctx: &PlanContext<'_>) -> [Option<Reverse<i32>>; 2] {
+        [self.dependant, self.primary]
+            .map(|unit| Some(Reverse(ctx.resources[ctx.first_member_of_unit(unit)?].spec.priority)))
+    }
+}
+
 impl<'a> PlanContext<'a> {
-    /// Every colocation between different units: those of the spec, and those within plain groups.
-    ///
-    /// If any member of a group is colocated with a resource, so is the first member, except with Pacemaker's scoring,
-    /// which starts the members before it anywhere. A resource that is colocated with a group follows the group's last
-    /// member if the colocation is mandatory, else the first one.
+    /// Every colocation between different units: those of the spec, of containers, and within groups that are not cloned.
     pub fn colocation_edges(&self) -> IndexVec<ColocationIdx, ColocationEdge<'a>> {
         let mut edges = Vec::new();
         for (name, colocation) in &self.spec.colocations {
-            let score = colocation.strength.score(colocation.weight);
-            // For Pacemaker, a copy of a group is there as soon as its first member is.
-            let follows_first_member =
-                self.quirks.has(Quirk::PartialGroups) && self.spec.clones.contains_key(&colocation.with.resource);
-            let primary = match score.is_infinite() && !follows_first_member {
-                true => self.last_member_of(&colocation.with.resource),
-                false => self.first_member_of(&colocation.with.resource),
-            };
-            let (Some(dependant), Some(primary)) = (self.first_member_of(&colocation.resource.resource), primary)
-            else {
-                continue;
-            };
-            // The primary can never be promoted, so the colocation has no meaning and is ignored.
-            let is_never_promoted = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
-            // A member of a group is beside the others anyway.
-            let attracts_group_member = score > Score::ZERO && self.resources[dependant].group.is_some();
-            let is_within_group =
-                attracts_group_member && self.resources[dependant].group == self.resources[primary].group;
-            if self.unit_of_resource[dependant] == self.unit_of_resource[primary]
-                || is_never_promoted
-                || is_within_group
-            {
-                continue;
-            }
-            let edge = ColocationEdge {
-                name: Some(name),
-                dependant: self.unit_of_resource[dependant],
-                primary: self.unit_of_resource[primary],
-                primary_resource: primary,
-                score,
-                dependant_role: colocation.resource.role,
-                primary_role: colocation.with.role,
-                node_label: colocation.node_label.as_deref(),
-                has_influence: self.has_influence(colocation.influence, primary),
-            };
-            edges.push(edge);
-            let group = self.resources[dependant].group.filter(|_| self.resources[dependant].clone.is_none());
-            let crosses_groups = self.resources[primary].group != self.resources[dependant].group;
-            if let Some(first_member) =
-                group.and_then(|group| self.first_member_of(group)).filter(|first_member| *first_member != dependant)
-                && crosses_groups
-                && !self.quirks.has(Quirk::PartialGroups)
-                && (score.is_infinite() || score.is_never())
-            {
-                edges.push(ColocationEdge {
-                    dependant: self.unit_of_resource[first_member],
-                    has_influence: false,
-                    ..edge
-                });
-            }
-            // A mandatory colocation of a group binds every member, because the first member may be unmanaged on
-            // another node.
-            if self.spec.groups.contains_key(&colocation.resource.resource) && crosses_groups && group.is_some() {
-                let later_members = self.members(&colocation.resource.resource).into_iter().skip(1);
-                let is_mandatory = score.is_infinite() || score.is_never();
-                edges.extend(later_members.filter(|_| is_mandatory).map(|member| ColocationEdge {
-                    dependant: self.unit_of_resource[member],
-                    has_influence: false,
-                    ..edge
-                }));
+            self.add_explicit_edges(name, colocation, &mut edges);
+        }
+        for (contained, container) in self.containment_pairs() {
+            edges.push(self.implied_edge(contained, container, Influence::Always));
+        }
+        for group in self.spec.groups.keys() {
+            for pair in self.members(group).windows(2) {
+                if self.resources[pair[0]].clone.is_none() {
+                    edges.push(self.implied_edge(pair[1], pair[0], self.resources[pair[1]].spec.influence));
+                }
             }
         }
-        edges.extend(self.containment_pairs().map(|(contained, container)| ColocationEdge {
+        edges.into()
+    }
+
+    /// Adds the edges for one colocation of the spec.
+    fn add_explicit_edges(&self, name: &'a str, colocation: &'a Colocation, edges: &mut Vec<ColocationEdge<'a>>) {
+        let score = colocation.strength.score(colocation.weight);
+        let Some(dependant) = self.first_member_of(&colocation.resource.resource) else { return };
+        let Some(primary) = self.primary_member(&colocation.with.resource, score) else { return };
+        let dependant_group = self.resources[dependant].group;
+        let is_within_group = dependant_group.is_some() && dependant_group == self.resources[primary].group;
+        // The members of a group run together anyway.
+        let is_redundant = self.unit_of_resource[dependant] == self.unit_of_resource[primary]
+            || (is_within_group && score > Score::ZERO);
+        // A colocation with a role that the primary can never have is ignored.
+        let names_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
+        if is_redundant || names_impossible_role {
+            return;
+        }
+        let edge = ColocationEdge {
+            name: Some(name),
+            score,
+            dependant_role: colocation.resource.role,
+            primary_role: colocation.with.role,
+            node_label: colocation.node_label.as_deref(),
+            ..self.implied_edge(dependant, primary, colocation.influence)
+        };
+        edges.push(edge);
+
+        let Some(group) = dependant_group else { return };
+        if !edge.is_mandatory() || is_within_group || self.resources[dependant].clone.is_some() {
+            return;
+        }
+        // A mandatory colocation of any member binds the first member too, so that the group stays together.
+        if !self.quirks.has(Quirk::PartialGroups)
+            && let Some(first_member) = self.first_member_of(group)
+            && first_member != dependant
+        {
+            edges.push(ColocationEdge { dependant: self.unit_of_resource[first_member], has_influence: false, ..edge });
+        }
+        // A mandatory colocation of a group binds every member, because the first member may be unmanaged on another
+        // node.
+        if self.spec.groups.contains_key(&colocation.resource.resource) {
+            for member in self.members(&colocation.resource.resource).into_iter().skip(1) {
+                edges.push(ColocationEdge { dependant: self.unit_of_resource[member], has_influence: false, ..edge });
+            }
+        }
+    }
+
+    /// The member of a group that a dependant follows: the last one if it must run with the group, else the first one.
+    fn primary_member(&self, primary: &ResourceId, score: Score) -> Option<ResourceIdx> {
+        // For Pacemaker, a copy of a group runs as soon as its first member does.
+        let follows_first_member = self.quirks.has(Quirk::PartialGroups) && self.spec.clones.contains_key(primary);
+        if score.is_infinite() && !follows_first_member {
+            self.last_member_of(primary)
+        } else {
+            self.first_member_of(primary)
+        }
+    }
+
+    /// The mandatory colocation that a group or a container implies.
+    fn implied_edge(&self, dependant: ResourceIdx, primary: ResourceIdx, influence: Influence) -> ColocationEdge<'a> {
+        ColocationEdge {
             name: None,
-            dependant: self.unit_of_resource[contained],
-            primary: self.unit_of_resource[container],
-            primary_resource: container,
+            dependant: self.unit_of_resource[dependant],
+            primary: self.unit_of_resource[primary],
+            primary_resource: primary,
             score: Score::INFINITY,
             dependant_role: None,
             primary_role: None,
             node_label: None,
-            has_influence: true,
-        }));
-        for group in self.spec.groups.keys() {
-            let members = self.members(group);
-            for pair in members.windows(2).filter(|pair| self.resources[pair[0]].clone.is_none()) {
-                edges.push(ColocationEdge {
-                    name: None,
-                    dependant: self.unit_of_resource[pair[1]],
-                    primary: self.unit_of_resource[pair[0]],
-                    primary_resource: pair[0],
-                    score: Score::INFINITY,
-                    dependant_role: None,
-                    primary_role: None,
-                    node_label: None,
-                    has_influence: self.has_influence(self.resources[pair[1]].spec.influence, pair[0]),
-                });
-            }
+            has_influence: self.has_influence(influence, primary),
         }
-        edges.into()
     }
 
     /// Pairs of a resource and the container that it runs inside, if they belong to different units.

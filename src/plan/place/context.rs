@@ -1,25 +1,23 @@
-//! Indexes the planning problem once: resources, groups, clones, constraints, claims and records are known by small
-//! numbers.
+//! Indexes the planning problem once, so that later steps refer to nodes, resources and clones by number.
 //!
-//! Input: spec and state. Output: a [`PlanContext`] that borrows both. Only the results of `plan` contain names again.
+//! Input: spec and state. Output: a [`PlanContext`] that borrows both. Only the planner's results contain names again.
 //!
-//! Invariants: `res` is in order of name; `unit_of[r]` is the unit that places resource `r`. A *unit* is what is placed
-//! as one: a single resource, or a whole clone. Each member of a group is a unit of its own; colocations keep the
-//! members together.
+//! A *unit* is what is placed as one: a single resource, or a whole clone. Each member of a group is a unit of its own;
+//! colocations keep the members together.
 //!
 //! Deliberately absent: scores and decisions. Everything here is linear in the size of its input.
 
-use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
+use crate::index::{CloneIdx, Idx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::{Quirk, Quirks};
 use crate::pacemaker::remote::classify_remote_nodes;
+use crate::pacemaker::tickets::apply_tickets;
 use crate::place::file_sets::are_files_pending;
-use crate::place::nodes::{
-    NodeAvailability, NodeInfo, classify_nodes, is_failure_remembered, is_override_active, mark_nodes_to_fence,
-};
+use crate::place::nodes::{NodeInfo, classify_nodes, is_failure_remembered, is_override_active, mark_nodes_to_fence};
+use crate::place::reasons::override_reason;
 use hafen_model::{
     AgentRef, Bundle, BundlePart, CloneSpec, DriftPolicy, FileSet, InstanceDefinition, InstanceId, Location, LogIndex,
-    MAX_CLONE_INSTANCES, MonitorResult, NodeId, OrderAction, QuorumLoss, Reason, Requires, Resource, ResourceId, Score,
-    Spec, TargetRole,
+    MAX_CLONE_INSTANCES, MonitorResult, NodeId, QuorumLoss, Reason, Requires, Resource, ResourceId, Score, Spec,
+    TargetRole,
 };
 use hafen_state::{
     Assignment, Claim, ClaimKey, OpRecord, Override, OverrideKind, OverrideScope, Phase, Probe, ProbeKey, RELOAD_LEVEL,
@@ -30,6 +28,7 @@ use std::cmp::Ordering;
 use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
 
+/// The input of one plan, indexed.
 pub struct PlanContext<'a> {
     pub spec: &'a Spec,
     pub state: &'a State,
@@ -52,6 +51,7 @@ pub struct PlanContext<'a> {
     pub ticket_fence_reasons: BTreeMap<NodeIdx, String>,
 }
 
+/// What the planner knows about one primitive.
 pub struct ResourceInfo<'a> {
     pub id: &'a ResourceId,
     pub spec: &'a Resource,
@@ -87,16 +87,38 @@ pub struct ResourceInfo<'a> {
     pub file_set: Option<&'a FileSet>,
     /// [`State::next_node_for_files`], computed when needed.
     pub file_update_node: OnceCell<Option<NodeId>>,
+    /// The records of past operations, each with its node.
     pub history: Vec<(NodeIdx, &'a OpRecord)>,
+    /// Location constraints with their names. Those of a group or clone belong to its first member.
     pub locations: Vec<(&'a str, &'a Location)>,
+    /// The moves and bans of operators that are in force.
     pub overrides: Vec<&'a Override>,
 }
 
+/// A claim of the state, with its key and the index of its node.
 #[derive(Clone, Copy)]
 pub struct LiveClaim<'a> {
     pub key: &'a ClaimKey,
     pub node: NodeIdx,
     pub claim: &'a Claim,
+}
+
+impl<'a> ResourceInfo<'a> {
+    /// The first claim on this node.
+    pub fn claim_on(&self, node: NodeIdx) -> Option<&LiveClaim<'a>> {
+        self.claims.iter().find(|live_claim| live_claim.node == node)
+    }
+
+    pub fn stickiness(&self) -> Score {
+        Score::new(i64::from(self.spec.stickiness))
+    }
+}
+
+impl CloneInfo<'_> {
+    /// Whether a copy may have this number. Anonymous copies keep any number, even after `max` was lowered.
+    pub fn allows_number(&self, number: u32) -> bool {
+        !self.spec.globally_unique || (number as usize) < self.max_instances
+    }
 }
 
 impl LiveClaim<'_> {
@@ -106,6 +128,7 @@ impl LiveClaim<'_> {
     }
 }
 
+/// What the planner knows about one clone.
 pub struct CloneInfo<'a> {
     pub id: &'a ResourceId,
     pub spec: &'a CloneSpec,
@@ -122,6 +145,7 @@ pub struct CloneInfo<'a> {
     pub inner_resource: Option<ResourceIdx>,
 }
 
+/// What is placed as one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementUnit {
     Primitive(ResourceIdx),
@@ -152,11 +176,12 @@ impl<'a> PlanContext<'a> {
         };
         ctx.add_resources();
         ctx.add_clones();
-        ctx.add_claims();
+        ctx.add_units();
+        ctx.add_claims_and_history();
         ctx.add_probes();
-        ctx.add_constraints();
+        ctx.add_locations();
         ctx.add_overrides();
-        crate::pacemaker::tickets::apply_tickets(&mut ctx);
+        apply_tickets(&mut ctx);
         ctx.apply_quorum_loss();
         ctx.add_remote_access();
         mark_nodes_to_fence(&mut ctx);
@@ -164,7 +189,7 @@ impl<'a> PlanContext<'a> {
         ctx
     }
 
-    /// The same world, as if this assignment were committed.
+    /// The same context, as if this assignment were committed.
     pub fn with_assignment<'b>(self, assignment: &'b BTreeMap<InstanceId, Assignment>) -> PlanContext<'b>
     where
         'a: 'b,
@@ -180,22 +205,21 @@ impl<'a> PlanContext<'a> {
             }
         }
         for (id, resource) in &self.spec.resources {
-            let halt_reason = self.state.halted.contains(id).then(|| {
-                let message = format!("{id} ran more than once (multipleActive: StopOnly)");
-                Reason::FailedBlocked { what: message }
-            });
-            let (group, position_in_group) = group_of_member
-                .get(id)
-                .map_or((None, 0), |(group, position_in_group)| (Some(*group), *position_in_group));
+            let stop_reason = if resource.target_role == TargetRole::Stopped {
+                Some(Reason::TargetRole)
+            } else if self.state.halted.contains(id) {
+                Some(Reason::FailedBlocked { what: format!("{id} ran more than once (multipleActive: StopOnly)") })
+            } else {
+                None
+            };
+            let membership = group_of_member.get(id).copied();
             self.resources.push(ResourceInfo {
                 id,
                 spec: resource,
-                group,
-                position_in_group,
+                group: membership.map(|(group, _)| group),
+                position_in_group: membership.map_or(0, |(_, position)| position),
                 clone: None,
-                stop_reason: (resource.target_role == TargetRole::Stopped)
-                    .then_some(Reason::TargetRole)
-                    .or(halt_reason),
+                stop_reason,
                 is_managed: resource.managed && !resource.maintenance && !self.state.awaited_monitors.contains_key(id),
                 is_runnable: resource.agent.is_runnable() && resource.inside.is_none(),
                 container: resource.inside.as_ref().and_then(|container| self.resource_indexes.get(container)).copied(),
@@ -229,12 +253,8 @@ impl<'a> PlanContext<'a> {
             let max_per_node = if clone.globally_unique { clone.per_node.max(1) as usize } else { 1 };
             let max_instances =
                 clone.max.map_or(node_count, |max_instances| max_instances as usize).min(MAX_CLONE_INSTANCES as usize);
-            let find_part = |wanted_part: BundlePart| {
-                let (name, bundle) = bundle?;
-                let (_, id) = bundle.parts(name).into_iter().find(|(bundle_part, _)| *bundle_part == wanted_part)?;
-                self.resource_indexes.get(&id).copied()
-            };
-            let (connection, inner_resource) = (find_part(BundlePart::Connection), find_part(BundlePart::Inner));
+            let connection = bundle.and_then(|(name, bundle)| self.bundle_part(name, bundle, BundlePart::Connection));
+            let inner_resource = bundle.and_then(|(name, bundle)| self.bundle_part(name, bundle, BundlePart::Inner));
             self.clones.push(CloneInfo {
                 id: name,
                 spec: clone,
@@ -247,6 +267,14 @@ impl<'a> PlanContext<'a> {
                 inner_resource,
             });
         }
+    }
+
+    fn bundle_part(&self, name: &ResourceId, bundle: &Bundle, wanted: BundlePart) -> Option<ResourceIdx> {
+        let (_, id) = bundle.parts(name).into_iter().find(|(part, _)| *part == wanted)?;
+        self.resource_indexes.get(&id).copied()
+    }
+
+    fn add_units(&mut self) {
         for (clone, clone_info) in self.clones.iter_enumerated() {
             let unit = self.units.push(PlacementUnit::Clone(clone));
             for &member in &clone_info.members {
@@ -260,7 +288,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    fn add_claims(&mut self) {
+    fn add_claims_and_history(&mut self) {
         let resource_ids: IndexVec<ResourceIdx, &ResourceId> = self.spec.resources.keys().collect();
         let mut cursor = SortedNameCursor::new(&resource_ids);
         for (key, claim) in &self.state.claims {
@@ -285,15 +313,12 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Fills in `unprobed` and `not_installed`.
+    /// Fills in `unprobed_nodes` and `missing_agent_probes` of each resource.
     ///
     /// Walks through resources and probes side by side, as both are in order of name. Most pairs of a resource and a
     /// node have a probe, so the probes are the largest part of the input.
     fn add_probes(&mut self) {
-        let must_probe = |node_info: &NodeInfo<'_>| {
-            node_info.can_run_resources && node_info.availability != NodeAvailability::Absent
-        };
-        let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(must_probe).collect();
+        let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(NodeInfo::must_be_probed).collect();
         let boots: IndexVec<NodeIdx, _> =
             self.nodes.iter().map(|node| node.state.map(|state| &state.incarnation.boot)).collect();
         let node_ids: IndexVec<NodeIdx, &NodeId> = self.nodes.iter().map(|node| node.id).collect();
@@ -303,8 +328,7 @@ impl<'a> PlanContext<'a> {
             has_reported.fill(false);
             let mut node_cursor = SortedNameCursor::new(&node_ids);
             let mut identity = None;
-            let mut next_probe = || next_probe_of(&mut probes, resource_info.id);
-            while let Some((key, probe)) = next_probe() {
+            while let Some((key, probe)) = next_probe_of(&mut probes, resource_info.id) {
                 let Some(node) = node_cursor.find(&key.node) else { continue };
                 let current_identity = *identity.get_or_insert_with(|| resource_info.spec.identity_digest());
                 if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity {
@@ -316,7 +340,9 @@ impl<'a> PlanContext<'a> {
                     }
                 }
             }
-            resource_info.claims.iter().for_each(|live_claim| has_reported[live_claim.node] = true);
+            for live_claim in &resource_info.claims {
+                has_reported[live_claim.node] = true;
+            }
             // A running cluster does not probe resources that hafen cannot start, so nothing may wait for these probes.
             if !resource_info.is_runnable && self.state.is_from_live_cluster() {
                 continue;
@@ -326,7 +352,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    fn add_constraints(&mut self) {
+    fn add_locations(&mut self) {
         for (name, location) in &self.spec.locations {
             if let Some(first_member) = self.first_member_of(&location.resource) {
                 self.resources[first_member].locations.push((name, location));
@@ -341,9 +367,11 @@ impl<'a> PlanContext<'a> {
             match (&override_entry.scope, &override_entry.kind) {
                 (OverrideScope::Resource(name), kind) => self.apply_resource_override(name, kind, override_entry),
                 (OverrideScope::Cluster, OverrideKind::Maintenance) => {
-                    self.resources.iter_mut().for_each(|resource_info| resource_info.is_managed = false)
+                    for resource_info in &mut self.resources {
+                        resource_info.is_managed = false;
+                    }
                 }
-                // `classify` has already applied these.
+                // `classify_nodes` has already applied these.
                 (OverrideScope::Cluster | OverrideScope::Node(_), _) => {}
             }
         }
@@ -356,15 +384,17 @@ impl<'a> PlanContext<'a> {
                 self.resources[container].contained_resources.push(resource);
             }
         }
-        let (resource_indexes, resources) = (&self.resource_indexes, &mut self.resources);
+
         for node_info in &mut self.nodes {
             let Some(access) = &mut node_info.remote_access else { continue };
             let name = node_info.document.and_then(|document| document.connection.as_ref());
-            access.connection = name.and_then(|name| resource_indexes.get(name)).copied();
-            access.container = access.connection.and_then(|connection| resources[connection].container);
-            access.connection.into_iter().for_each(|connection| resources[connection].is_connection = true);
+            access.connection = name.and_then(|name| self.resource_indexes.get(name)).copied();
+            access.container = access.connection.and_then(|connection| self.resources[connection].container);
+            if let Some(connection) = access.connection {
+                self.resources[connection].is_connection = true;
+            }
             for resource in [access.connection, access.container].into_iter().flatten() {
-                resources[resource].needs_cluster_node = true;
+                self.resources[resource].needs_cluster_node = true;
             }
         }
     }
@@ -381,7 +411,7 @@ impl<'a> PlanContext<'a> {
             match resource_info.spec.quorum_loss {
                 QuorumLoss::Demote if is_promotable => {}
                 QuorumLoss::Stop | QuorumLoss::Demote if needs_quorum => {
-                    _ = resource_info.stop_reason.get_or_insert(Reason::NoQuorum)
+                    resource_info.stop_reason.get_or_insert(Reason::NoQuorum);
                 }
                 QuorumLoss::Stop | QuorumLoss::Demote | QuorumLoss::Freeze | QuorumLoss::Fence => {}
             }
@@ -404,8 +434,7 @@ impl<'a> PlanContext<'a> {
         for (position_in_group, resource) in self.members(name).into_iter().enumerate() {
             let resource_info = &mut self.resources[resource];
             if matches!(kind, OverrideKind::Stop) {
-                resource_info.stop_reason =
-                    Some(Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() });
+                resource_info.stop_reason = Some(override_reason(override_entry));
             }
             if matches!(kind, OverrideKind::Maintenance) {
                 resource_info.is_managed = false;
@@ -420,35 +449,43 @@ impl<'a> PlanContext<'a> {
 
     /// The primitives behind the name of a resource, group or clone, in order. Empty for an unknown name.
     pub fn members(&self, name: &ResourceId) -> Vec<ResourceIdx> {
-        let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
-        match self.spec.groups.get(name) {
-            Some(group) => {
-                group.members.iter().filter_map(|member| self.resource_indexes.get(member).copied()).collect()
-            }
-            None => self.resource_indexes.get(name).copied().into_iter().collect(),
-        }
+        self.iter_members(name).collect()
     }
 
     pub fn first_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
-        self.pick_member(name, |members| members.iter().find_map(|member| self.resource_indexes.get(member).copied()))
+        self.iter_members(name).next()
     }
 
     pub fn last_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
-        self.pick_member(name, |members| {
-            members.iter().rev().find_map(|member| self.resource_indexes.get(member).copied())
-        })
+        self.iter_members(name).next_back()
     }
 
-    fn pick_member(
-        &self,
-        name: &ResourceId,
-        pick: impl Fn(&[ResourceId]) -> Option<ResourceIdx>,
-    ) -> Option<ResourceIdx> {
+    fn iter_members<'s>(&'s self, name: &'s ResourceId) -> impl DoubleEndedIterator<Item = ResourceIdx> {
         let name = self.spec.clones.get(name).map_or(name, |clone| &clone.resource);
-        match self.spec.groups.get(name) {
-            Some(group) => pick(&group.members),
-            None => self.resource_indexes.get(name).copied(),
+        let names = match self.spec.groups.get(name) {
+            Some(group) => group.members.as_slice(),
+            None => std::slice::from_ref(name),
+        };
+        names.iter().filter_map(|member| self.resource_indexes.get(member).copied())
+    }
+
+    /// The resource that represents a unit: its first member.
+    pub fn first_member_of_unit(&self, unit: UnitIdx) -> Option<ResourceIdx> {
+        match self.units[unit] {
+            PlacementUnit::Primitive(resource) => Some(resource),
+            PlacementUnit::Clone(clone) => self.clones[clone].members.first().copied(),
         }
+    }
+
+    /// The position of a resource among the members of its unit.
+    pub fn position_in_unit(&self, resource: ResourceIdx) -> usize {
+        let Some(clone) = self.resources[resource].clone else { return 0 };
+        self.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0)
+    }
+
+    /// A score of zero for each node.
+    pub fn zero_scores(&self) -> NodeScores {
+        NodeScores::filled(Score::ZERO, self.nodes.len())
     }
 
     pub fn members_of_unit(&self, unit: UnitIdx) -> Vec<ResourceIdx> {
@@ -512,19 +549,25 @@ impl<'a> PlanContext<'a> {
         (self.state.now_ms / 1000) as i64
     }
 
+    /// Whether the failure in a record has not expired yet.
     pub fn is_failure_remembered(&self, resource: ResourceIdx, record: &OpRecord) -> bool {
         is_failure_remembered(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
     }
 
-    /// The only instance of a resource that is not cloned.
-    pub fn primitive_instance(&self, resource: ResourceIdx) -> InstanceId {
-        InstanceId { resource: self.resources[resource].id.clone(), number: None }
+    /// The name of one copy of a resource. The only instance of a resource that is not cloned has no number.
+    pub fn instance_id(&self, resource: ResourceIdx, number: Option<u32>) -> InstanceId {
+        InstanceId { resource: self.resources[resource].id.clone(), number }
     }
 
-    /// The instance name under which a node is probed for a resource. For a clone it is copy 0.
-    pub fn probe_instance(&self, resource: ResourceIdx) -> InstanceId {
-        let number = self.resources[resource].clone.map(|_| 0);
-        InstanceId { resource: self.resources[resource].id.clone(), number }
+    /// The assigned node of a resource that is not cloned.
+    pub fn assigned_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+        let assignment = self.assignment.get(&self.instance_id(resource, None))?;
+        self.node_indexes.get(&assignment.to.node).copied()
+    }
+
+    /// The instance that stands for a whole resource, for example in a probe. For a clone it is copy 0.
+    pub fn representative_instance(&self, resource: ResourceIdx) -> InstanceId {
+        self.instance_id(resource, self.resources[resource].clone.map(|_| 0))
     }
 
     /// The claims of one copy.
@@ -550,33 +593,34 @@ impl<'a> PlanContext<'a> {
             || was_promotable.is_none_or(|was_promotable| was_promotable == self.is_promotable(resource))
     }
 
-    /// A live migration that has begun and not ended: from which node, to which node.
-    pub fn active_migration(&self, resource: ResourceIdx) -> Option<(NodeIdx, NodeIdx)> {
-        let claims = &self.resources[resource].claims;
-        // A failed migration ends on both nodes. Pacemaker (`outline`) continues it.
-        let is_usable =
-            |live_claim: &&LiveClaim<'_>| self.quirks.has(Quirk::MigrationAsMove) || live_claim.claim.failure.is_none();
-        let find_by_phase = |phase_matches: &dyn Fn(Phase) -> bool| {
-            claims.iter().filter(is_usable).find(|live_claim| phase_matches(live_claim.claim.phase))
-        };
-        let source_and_target =
-            find_by_phase(&Phase::is_migration_source).zip(find_by_phase(&|phase| phase == Phase::MigratingFrom));
-        let source_and_target =
-            source_and_target.filter(|_| self.resources[resource].clone.is_none() && claims.len() == 2);
-        source_and_target.map(|(source, target)| (source.node, target.node))
+    /// The node that a resource is migrating to, if a live migration has begun and not ended.
+    pub fn migration_target(&self, resource: ResourceIdx) -> Option<NodeIdx> {
+        let resource_info = &self.resources[resource];
+        if resource_info.clone.is_some() || resource_info.claims.len() != 2 {
+            return None;
+        }
+        // A failed migration ends on both nodes. Pacemaker continues it.
+        let claims = resource_info
+            .claims
+            .iter()
+            .filter(|live_claim| live_claim.claim.failure.is_none() || self.quirks.has(Quirk::MigrationAsMove));
+        let has_source = claims.clone().any(|live_claim| live_claim.claim.phase.is_migration_source());
+        let target = claims.clone().find(|live_claim| live_claim.claim.phase == Phase::MigratingFrom)?;
+        has_source.then_some(target.node)
     }
 
     /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
-    /// about to end. Pacemaker (`outline`) counts them.
+    /// about to end; Pacemaker counts them.
     pub fn is_multiply_active(&self, resource: ResourceIdx) -> bool {
-        let is_active = |live_claim: &&LiveClaim<'_>| match self.quirks.has(Quirk::MultipleActiveAsWhole) {
-            true => live_claim.claim.phase != Phase::Stopping,
-            false => !live_claim.is_ending(),
-        };
         let resource_info = &self.resources[resource];
-        resource_info.clone.is_none()
-            && resource_info.claims.iter().filter(is_active).count() > 1
-            && self.active_migration(resource).is_none()
+        if resource_info.clone.is_some() {
+            return false;
+        }
+        let counts_failed = self.quirks.has(Quirk::MultipleActiveAsWhole);
+        let claims = resource_info.claims.iter().map(|live_claim| live_claim.claim);
+        let active =
+            claims.filter(|claim| claim.phase != Phase::Stopping && (counts_failed || claim.failure.is_none()));
+        active.count() > 1 && self.migration_target(resource).is_none()
     }
 
     /// The node where a resource runs without being assigned there, if the drift policy is to report this and not to
@@ -589,16 +633,17 @@ impl<'a> PlanContext<'a> {
         {
             return None;
         }
-        let assignment = self.assignment.get(&self.primitive_instance(resource));
-        let assigned_node = assignment.and_then(|assignment| self.node_indexes.get(&assignment.to.node)).copied();
-        let is_unwanted = resource_info.claims.len() > 1 || resource_info.stop_reason.is_some();
-        let is_misplaced = |live_claim: &&LiveClaim<'_>| {
+        if resource_info.claims.len() <= 1 && resource_info.stop_reason.is_none() {
+            return None;
+        }
+        let assigned_node = self.assigned_node(resource);
+        let misplaced = resource_info.claims.iter().find(|live_claim| {
             live_claim.claim.found_by_probe && live_claim.claim.is_running() && assigned_node != Some(live_claim.node)
-        };
-        resource_info.claims.iter().find(is_misplaced).filter(|_| is_unwanted).map(|live_claim| live_claim.node)
+        })?;
+        Some(misplaced.node)
     }
 
-    /// Whether maintenance on one node protects the resource on all nodes. Pacemaker (`outline`) then leaves a resource
+    /// Whether maintenance on one node protects the resource on all nodes. Pacemaker then leaves a resource
     /// that is active more than once alone everywhere.
     pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.resources[resource];
@@ -609,10 +654,7 @@ impl<'a> PlanContext<'a> {
 
     /// Whether a node with this sum of scores may run an instance.
     pub fn score_allows_placement(&self, score: Score) -> bool {
-        match self.quirks.has(Quirk::NegativeScoreBans) {
-            false => !score.is_never(),
-            true => score >= Score::ZERO,
-        }
+        if self.quirks.has(Quirk::NegativeScoreBans) { score >= Score::ZERO } else { !score.is_never() }
     }
 
     /// When a release showed that a resource had stopped on a node. None: it did not stop there since the node booted.
@@ -621,38 +663,26 @@ impl<'a> PlanContext<'a> {
         self.state.probes.get(&key).filter(|probe| probe.is_release()).map(|probe| probe.at)
     }
 
-    /// The home node of a resource that runs once: the node with the oldest claim. Claims on unclean nodes come last, and so
-    /// does the target of a migration in an outline, whose claims have no age.
+    /// The node with the oldest claim of a resource that runs once. Claims on unclean nodes come last. In a preview so
+    /// does the target of a migration, because imported claims have no age.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
-        let is_migration_target = |live_claim: &LiveClaim<'_>| {
-            self.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase == Phase::MigratingFrom
-        };
-        let sort_key = |live_claim: &&LiveClaim<'_>| {
-            (self.nodes[live_claim.node].is_unclean(), is_migration_target(live_claim), live_claim.claim.epoch)
-        };
-        self.resources[resource].claims.iter().min_by_key(sort_key).map(|live_claim| live_claim.node)
+        let oldest = self.resources[resource].claims.iter().min_by_key(|live_claim| {
+            let is_arriving = self.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase == Phase::MigratingFrom;
+            (self.nodes[live_claim.node].is_unclean(), is_arriving, live_claim.claim.epoch)
+        })?;
+        Some(oldest.node)
     }
 
     /// Whether a running instance can take over the changed definition by a reload, without a restart.
     pub fn can_reload(&self, resource: ResourceIdx, claim: &Claim) -> bool {
-        let claimed_definition = self.state.definitions.get(&claim.definition);
-        let claimed_definition =
-            claimed_definition.filter(|claimed_definition| self.agrees_on_promotable(resource, claimed_definition));
-        let reload = claimed_definition.and_then(|claimed_definition| {
-            self.spec.reload(&claimed_definition.resource, self.resources[resource].spec)
-        });
-        self.state.feature_level >= RELOAD_LEVEL && reload.is_some()
+        let Some(claimed_definition) = self.state.definitions.get(&claim.definition) else { return false };
+        self.state.feature_level >= RELOAD_LEVEL
+            && self.agrees_on_promotable(resource, claimed_definition)
+            && self.spec.reload(&claimed_definition.resource, self.resources[resource].spec).is_some()
     }
 
     pub fn is_promotable(&self, resource: ResourceIdx) -> bool {
         self.resources[resource].clone.is_some_and(|clone| self.clones[clone].spec.promotable.is_some())
-    }
-
-    /// The member of a group that an order constraint binds. A group has started when its last member has, and has
-    /// stopped when its first member has.
-    pub fn ordered_member(&self, name: &ResourceId, action: OrderAction, is_first: bool) -> Option<ResourceIdx> {
-        let is_start_or_promote = matches!(action, OrderAction::Start | OrderAction::Promote);
-        if is_first == is_start_or_promote { self.last_member_of(name) } else { self.first_member_of(name) }
     }
 }
 
@@ -687,7 +717,9 @@ fn next_probe_of<'a>(
     loop {
         let (key, _) = probes.peek()?;
         match key.resource.cmp(resource) {
-            Ordering::Less => _ = probes.next(),
+            Ordering::Less => {
+                probes.next();
+            }
             Ordering::Equal => return probes.next(),
             Ordering::Greater => return None,
         }

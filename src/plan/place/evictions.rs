@@ -1,15 +1,16 @@
-//! Decides when an instance gives up its room for another one.
+//! Decides when an instance is evicted, so that another one gets its capacity.
 //!
-//! Every instance keeps its room (`reservations`). Only if a unit then fits nowhere, this module tries other
+//! Every instance keeps its capacity (see `reservations`). Only if a unit then fits nowhere, this module tries other
 //! placements. It takes one only if more instances run in it, counted from the highest priority down, and prefers the
-//! one that disturbs the fewest running instances. An instance on a lost node needs no room before that node is proven
-//! off.
+//! one that disturbs the fewest running instances. An instance on a lost node needs no capacity before that node is
+//! proven off.
 //!
-//! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then makes room on one node
-//! at a time.
+//! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from one
+//! node at a time.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
+use crate::place::capacity::ColocatedUnits;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use crate::place::placer::Placer;
@@ -21,10 +22,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How many other placements one plan tries. Each costs as much as the plan itself.
 const MAX_TRIES: usize = 32;
-/// How often the placement is repeated because instances have left room that others prefer.
+/// How often the placement is repeated because instances have freed capacity on nodes that others prefer.
 const MAX_REPEATS: usize = 8;
 
-/// Places every unit, and takes back what lacks something it needs. `traced`: the unit that `explain` asks about.
+/// Places every unit, and revokes placements with unmet requirements. `traced_unit` is the one `explain` asks about.
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
@@ -77,20 +78,21 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
         placer
     }
 
-    /// Repeats a placement until no instance leaves its reserved room. The next plan then has the same result.
+    /// Repeats a placement until no instance leaves the node of its reservation. The next plan then has the same result.
     fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
         for _ in 0..MAX_REPEATS {
             let placed_reservations = placer.placed_reservations();
             if reservations.iter().all(|reservation| placed_reservations.binary_search(reservation).is_ok()) {
                 break;
             }
-            (placer, reservations) = (self.place_with(&placed_reservations), placed_reservations);
+            placer = self.place_with(&placed_reservations);
+            reservations = placed_reservations;
         }
         placer
     }
 
-    /// A placement in which more runs than in `present`, because others make room for the most important unit that has
-    /// none.
+    /// A placement in which more runs than in `current`, because others are evicted for the most important unit that
+    /// lacks capacity.
     fn evict_for_unplaced(&mut self, current: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
         let placed_reservations = current.placed_reservations();
         for unit in current.units_lacking_capacity() {
@@ -111,7 +113,7 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
     }
 }
 
-/// Some instances leave a node, and others take their room.
+/// Some instances leave a node, and others take their capacity.
 struct Eviction {
     leaving: Vec<Reservation>,
     arriving: Vec<Reservation>,
@@ -125,11 +127,11 @@ impl Eviction {
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// The units that lack nothing but room and need it now, the most important one first.
+    /// The units that lack nothing but capacity and need it now, the most important one first.
     fn units_lacking_capacity(&self) -> Vec<UnitIdx> {
         let ctx = self.ctx;
         let mut first_members: Vec<ResourceIdx> =
-            self.lacking_capacity.keys().filter_map(|unit| self.first_member_of_unit(*unit)).collect();
+            self.lacking_capacity.keys().filter_map(|unit| self.ctx.first_member_of_unit(*unit)).collect();
         first_members.retain(|first_member| !ctx.awaits_fencing(*first_member));
         first_members.sort_by_key(|first_member| {
             (Reverse(ctx.priority(*first_member)), ctx.document_rank(ctx.unit_of_resource[*first_member]))
@@ -140,10 +142,10 @@ impl<'a> Placer<'_, 'a> {
     /// The ways to make room for a unit on one node, those with the fewest leaving instances first.
     fn evictions_for(&self, unit: UnitIdx, placed_reservations: &[Reservation]) -> Vec<Eviction> {
         let ctx = self.ctx;
-        let Some(priority) = self.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
+        let Some(priority) = self.ctx.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
             return Vec::new();
         };
-        let colocated_units = self.colocated_units(unit, false);
+        let colocated_units = self.colocated_units(unit, ColocatedUnits::All);
         let members: BTreeSet<ResourceIdx> =
             colocated_units.iter().flat_map(|unit| ctx.members_of_unit(*unit)).collect();
         let mut evictions = Vec::new();
@@ -172,7 +174,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Selections of `movable` that leave room for `demand`: each single instance that is large enough, once for each
-    /// size and priority; and the shortest beginning of the list.
+    /// size and priority; and the shortest prefix of the list.
     fn sufficient_selections(
         &self,
         movable: &[Reservation],
@@ -194,7 +196,9 @@ impl<'a> Placer<'_, 'a> {
         for (last_index, reservation) in movable.iter().enumerate() {
             add_amounts(&mut freed, ctx.utilization(reservation.resource));
             if self.demand_fits(demand, node, Some(&freed)) {
-                selections.extend((last_index > 0).then(|| movable[..=last_index].to_vec()));
+                if last_index > 0 {
+                    selections.push(movable[..=last_index].to_vec());
+                }
                 break;
             }
         }
@@ -238,13 +242,15 @@ impl<'a> Placer<'_, 'a> {
     /// Whether more runs than in `other`, and every running instance that is given up for that is less important than
     /// one that is gained.
     fn improves_on(&self, other: &Self) -> bool {
-        let (own_counts, other_counts) = (self.count_by_priority(), other.count_by_priority());
+        let own_counts = self.count_by_priority();
+        let other_counts = other.count_by_priority();
         let Some((gained_priority, _)) =
             own_counts.iter().rev().find(|(priority, count)| other_counts[*priority] != **count)
         else {
             return false;
         };
-        let (new_counts, old_counts) = (self.count_by_resource(), other.count_by_resource());
+        let new_counts = self.count_by_resource();
+        let old_counts = other.count_by_resource();
         let mut stopped = new_counts
             .indexes()
             .filter(|resource| new_counts[*resource] < old_counts[*resource] && other.keeps_running(*resource));
@@ -266,6 +272,7 @@ impl<'a> Placer<'_, 'a> {
         nodes.any(|node| self.ctx.runs_on(resource, node))
     }
 
+    /// Whether more runs than in `other`, or as much with fewer moves.
     fn is_better_than(&self, other: &Self) -> bool {
         self.places_more_than(other)
             || (!other.places_more_than(self) && self.undisturbed_count() > other.undisturbed_count())

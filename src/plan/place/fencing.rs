@@ -16,7 +16,7 @@
 use crate::Verdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
-use crate::place::nodes::{FenceMethod, NodeAvailability, is_watchdog};
+use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
 use crate::place::score::has_other_eligible_node;
 use hafen_model::{BootId, DeviceId, FenceWhen, FencingAction, Incarnation, InstanceId, NodeId, Reason};
 use hafen_state::{
@@ -41,24 +41,25 @@ pub struct FenceDecision {
     pub reason: String,
 }
 
+/// The fencing attempts to start now.
 pub fn decide_fencing(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> Vec<FenceDecision> {
-    let is_fenceable =
-        |node: &NodeIdx| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
-    if !ctx.nodes.indexes().any(|node| is_fenceable(&node)) {
-        return Vec::new();
+    let mut decisions = Vec::new();
+    if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
+        return decisions;
     }
     let dependencies = NodeDependencies::new(ctx, placements);
     let doubtful_devices = DoubtfulDevices::new(ctx);
-    ctx.nodes
-        .indexes()
-        .filter(is_fenceable)
-        .filter_map(|node| {
-            next_attempt(ctx, &dependencies, &doubtful_devices, node, fencing_reason(ctx, &dependencies, node)?)
-        })
-        .collect()
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
+        if node_info.needs_fence_attempt()
+            && let Some(reason) = fencing_reason(ctx, &dependencies, node)
+        {
+            decisions.extend(next_attempt(ctx, &dependencies, &doubtful_devices, node, reason));
+        }
+    }
+    decisions
 }
 
 /// Devices whose "off" is no evidence, and why.
@@ -81,18 +82,17 @@ pub fn nodes_to_fence(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
-    let is_fenceable =
-        |node: &NodeIdx| ctx.nodes[*node].is_unclean() && ctx.nodes[*node].fence_method == FenceMethod::Device;
-    if !ctx.nodes.indexes().any(|node| is_fenceable(&node)) {
-        return BTreeSet::new();
+    let mut nodes = BTreeSet::new();
+    if !ctx.nodes.iter().any(NodeInfo::needs_fence_attempt) {
+        return nodes;
     }
     let dependencies = NodeDependencies::new(ctx, placements);
-    ctx.nodes
-        .indexes()
-        .filter(is_fenceable)
-        .filter(|node| fencing_reason(ctx, &dependencies, *node).is_some())
-        .map(|node| ctx.nodes[node].id.clone())
-        .collect()
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
+        if node_info.needs_fence_attempt() && fencing_reason(ctx, &dependencies, node).is_some() {
+            nodes.insert(node_info.id.clone());
+        }
+    }
+    nodes
 }
 
 /// Silent nodes that must be proven off because something depends on them. Any kind of evidence counts.
@@ -100,16 +100,24 @@ pub fn awaited_nodes(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
-    let is_silent = |node: &NodeIdx| ctx.nodes[*node].availability == NodeAvailability::Suspect;
-    if !ctx.nodes.indexes().any(|node| is_silent(&node)) {
-        return BTreeSet::new();
+    let mut awaited = BTreeSet::new();
+    let mut silent_nodes = ctx
+        .nodes
+        .iter_enumerated()
+        .filter(|(_, node_info)| node_info.availability == NodeAvailability::Suspect)
+        .peekable();
+    if silent_nodes.peek().is_none() {
+        return awaited;
     }
     let dependencies = NodeDependencies::new(ctx, placements);
-    // A node for which fencing was requested is awaited too, even if nothing depends on it.
-    let is_requested = |node: NodeIdx| ctx.state.fence_request_reason(ctx.nodes[node].id).is_some();
-    let is_awaited = |node: &NodeIdx| is_requested(*node) || fencing_reason(ctx, &dependencies, *node).is_some();
-    let awaited = ctx.nodes.indexes().filter(is_silent).filter(is_awaited);
-    awaited.map(|node| ctx.nodes[node].id.clone()).collect()
+    for (node, node_info) in silent_nodes {
+        // A node for which fencing was requested is awaited too, even if nothing depends on it.
+        let is_requested = ctx.state.fence_request_reason(node_info.id).is_some();
+        if is_requested || fencing_reason(ctx, &dependencies, node).is_some() {
+            awaited.insert(node_info.id.clone());
+        }
+    }
+    awaited
 }
 
 /// What depends on each node. Collected in one pass.
@@ -141,7 +149,9 @@ impl<'a> NodeDependencies<'a> {
                 }
             }
         }
-        ctx.orphan_claims.iter().for_each(|live_claim| dependencies.claim_count[live_claim.node] += 1);
+        for live_claim in &ctx.orphan_claims {
+            dependencies.claim_count[live_claim.node] += 1;
+        }
         for resource in waiting_resources(ctx, placements) {
             for node in &ctx.resources[resource].unprobed_nodes {
                 dependencies.waiting_resource[*node].get_or_insert(resource);
@@ -157,11 +167,10 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, no
     if let Some(reason) = &node_info.fence_reason {
         return Some(reason.clone());
     }
-    let suspicion_reason = || {
-        node_info.state.and_then(|state| state.suspicion.as_ref()).map_or("not heard", |suspicion| &suspicion.reason)
-    };
+    let suspicion = node_info.state.and_then(|state| state.suspicion.as_ref());
+    let suspicion_reason = suspicion.map_or("not heard", |suspicion| &suspicion.reason);
     match ctx.spec.cluster.fencing.when {
-        FenceWhen::Always => return Some(suspicion_reason().to_owned()),
+        FenceWhen::Always => return Some(suspicion_reason.to_owned()),
         FenceWhen::Needed => {}
     }
     if let Some(state) = node_info.state
@@ -170,13 +179,12 @@ fn fencing_reason(ctx: &PlanContext<'_>, dependencies: &NodeDependencies<'_>, no
         return Some("it was proven off, but sends heartbeats".into());
     }
     if let Some(key) = dependencies.movable_claim[node] {
-        return Some(format!("{}; it may run {}", suspicion_reason(), key.instance));
+        return Some(format!("{}; it may run {}", suspicion_reason, key.instance));
     }
     let resource = dependencies.waiting_resource[node]?;
     Some(format!(
         "{}; {} cannot start before it is certain that it does not run there",
-        suspicion_reason(),
-        ctx.resources[resource].id
+        suspicion_reason, ctx.resources[resource].id
     ))
 }
 
@@ -197,6 +205,7 @@ fn waiting_resources(
     waiting
 }
 
+/// The attempt to start against a node. None: one is open, it is time for a pause, or no level or executor is left.
 fn next_attempt(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,
@@ -208,66 +217,13 @@ fn next_attempt(
     let state = node_info.state?;
     let now_ms = ctx.state.now_ms;
     let boot = &state.incarnation.boot;
-    let stored_document = state.document.as_ref();
-    let levels = stored_document
-        .map(|stored_document| &stored_document.node.fencing)
-        .or(node_info.document.map(|document| &document.fencing))?;
-    let attempts: Vec<&FenceAttempt> =
-        ctx.state.attempts.values().filter(|attempt| &attempt.node == node_info.id && &attempt.boot == boot).collect();
+    let stored_document = state.document.as_deref();
+    let levels = &stored_document.map(|stored_document| &stored_document.node).or(node_info.document)?.fencing;
+    let attempts: Vec<&FenceAttempt> = attempts_against(ctx, node).collect();
     if attempts.iter().any(|attempt| is_attempt_open(ctx, attempt)) {
         return None;
     }
-    // This level already reported this boot as off, but the boot was not proven off. A second try would prove nothing
-    // either.
-    let already_reported_off = |level: usize| {
-        attempts.iter().any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off))
-    };
-    let level_under_test = tested_level(ctx, node_info.id);
-    let is_usable = |level: usize| {
-        let devices = &levels[level];
-        level_under_test.is_none_or(|level_under_test| level_under_test == level)
-            && !already_reported_off(level)
-            && !devices.is_empty()
-            && !devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device))
-            && !devices
-                .iter()
-                .all(|device| is_watchdog(ctx.spec, stored_document.map(|document| &document.devices), device))
-    };
-    // The position of a level in one round through all levels: trusted levels first.
-    let level_rank = |level: usize| {
-        let is_untrusted = levels
-            .get(level)
-            .is_some_and(|devices| devices.iter().any(|device| doubtful_devices.untrusted.contains_key(device)));
-        (is_untrusted, level)
-    };
-    let mut ordered_levels: Vec<usize> = (0..levels.len()).filter(|level| is_usable(*level)).collect();
-    ordered_levels.sort_by_key(|level| level_rank(*level));
-    let last_attempt = attempts.last();
-    // If the executor was lost during an attempt, the attempt says nothing about the level. Another executor tries the
-    // same level at once.
-    let lost_its_executor = |attempt: &&&FenceAttempt| attempt.outcome.is_none() && now_ms < attempt.deadline_ms;
-    let next_level = match (level_under_test, last_attempt) {
-        (Some(_), _) | (None, None) => ordered_levels.first(),
-        (None, Some(last_attempt)) => {
-            let (retries_level, last_rank) =
-                (lost_its_executor(&last_attempt), level_rank(last_attempt.level as usize));
-            ordered_levels
-                .iter()
-                .find(|level| level_rank(**level) > last_rank || (retries_level && level_rank(**level) == last_rank))
-        }
-    };
-    let level = match (next_level, last_attempt) {
-        (Some(level), _) => *level,
-        (None, None) => return None,
-        (None, Some(last_attempt)) => {
-            let ended_ms =
-                if last_attempt.outcome.is_some() { last_attempt.ended_ms } else { last_attempt.deadline_ms };
-            if now_ms < ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS) {
-                return None;
-            }
-            *ordered_levels.first()?
-        }
-    };
+    let level = choose_level(ctx, doubtful_devices, node, levels, &attempts)?;
     let failed_executor =
         attempts.iter().rev().find(|attempt| attempt.level as usize == level).map(|attempt| &attempt.executor_node);
     let executor = choose_executor(ctx, dependencies, node, failed_executor, &levels[level])?;
@@ -287,6 +243,69 @@ fn next_attempt(
     })
 }
 
+/// The attempts against the present boot of a node, the oldest first.
+fn attempts_against<'a>(ctx: &PlanContext<'a>, node: NodeIdx) -> impl DoubleEndedIterator<Item = &'a FenceAttempt> {
+    let node_info = &ctx.nodes[node];
+    let boot = node_info.state.map(|state| &state.incarnation.boot);
+    ctx.state.attempts.values().filter(move |attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot)
+}
+
+/// The position of a level in one round through all levels. Trusted levels come first.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct LevelRank {
+    is_untrusted: bool,
+    level: usize,
+}
+
+impl LevelRank {
+    fn new(doubtful_devices: &DoubtfulDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
+        let mut devices = levels.get(level).into_iter().flatten();
+        Self { is_untrusted: devices.any(|device| doubtful_devices.untrusted.contains_key(device)), level }
+    }
+}
+
+/// The level to try after these attempts. None: no level is usable, or the pause after a round has not ended.
+fn choose_level(
+    ctx: &PlanContext<'_>,
+    doubtful_devices: &DoubtfulDevices,
+    node: NodeIdx,
+    levels: &[Vec<DeviceId>],
+    attempts: &[&FenceAttempt],
+) -> Option<usize> {
+    let node_info = &ctx.nodes[node];
+    let stored_document = node_info.state.and_then(|state| state.document.as_deref());
+    let level_under_test = tested_level(ctx, node_info.id);
+    let mut usable = Vec::new();
+    for (level, devices) in levels.iter().enumerate() {
+        // If a level has reported this boot as off and that proved nothing, a second try would prove nothing either.
+        let has_reported_off = attempts
+            .iter()
+            .any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off));
+        let is_shared = devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device));
+        let has_agent = devices.iter().any(|device| !is_watchdog(ctx.spec, stored_document, device));
+        if level_under_test.is_none_or(|tested| tested == level) && has_agent && !has_reported_off && !is_shared {
+            usable.push(LevelRank::new(doubtful_devices, levels, level));
+        }
+    }
+    usable.sort();
+    let first_level = usable.first()?.level;
+    let Some(last_attempt) = attempts.last() else { return Some(first_level) };
+    if level_under_test.is_some() {
+        return Some(first_level);
+    }
+
+    // If the executor was lost during an attempt, the attempt says nothing about the level. Another executor tries the
+    // same level at once.
+    let now_ms = ctx.state.now_ms;
+    let lost_its_executor = last_attempt.outcome.is_none() && now_ms < last_attempt.deadline_ms;
+    let last_rank = LevelRank::new(doubtful_devices, levels, last_attempt.level as usize);
+    if let Some(next) = usable.iter().find(|rank| **rank > last_rank || (lost_its_executor && **rank == last_rank)) {
+        return Some(next.level);
+    }
+    let ended_ms = if last_attempt.outcome.is_some() { last_attempt.ended_ms } else { last_attempt.deadline_ms };
+    (now_ms >= ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS)).then_some(first_level)
+}
+
 /// The level that an operator wants to test.
 fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
     ctx.state.overrides.values().find_map(|override_entry| match (&override_entry.scope, &override_entry.kind) {
@@ -295,13 +314,20 @@ fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
     })
 }
 
-/// The verdict for instances on a node that is to be fenced.
-pub fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
+/// The verdict for instances on an unclean node.
+pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
     let node_info = &ctx.nodes[node];
-    let boot = node_info.state.map(|state| &state.incarnation.boot);
-    let attempts =
-        || ctx.state.attempts.values().filter(|attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot);
-    let last_attempt = attempts().next_back();
+    match &node_info.fence_method {
+        FenceMethod::Device => fencing_verdict(ctx, node),
+        FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() }),
+        FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
+    }
+}
+
+/// The verdict for instances on a node that is to be fenced.
+fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
+    let node_info = &ctx.nodes[node];
+    let last_attempt = attempts_against(ctx, node).next_back();
     let node = node_info.id.clone();
     if last_attempt.is_none()
         && let Some(reason) = shared_devices_reason(ctx, node_info.id)
@@ -320,12 +346,12 @@ pub fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
 fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
     let doubtful_devices = DoubtfulDevices::new(ctx);
     let levels = &ctx.spec.nodes.get(node)?.fencing;
-    let shared_device_of = |level: &Vec<DeviceId>| {
-        level
-            .iter()
-            .find_map(|device| Some(format!("{device} is not used: {}", doubtful_devices.shared_devices.get(device)?)))
-    };
-    levels.iter().map(shared_device_of).collect::<Option<Vec<String>>>()?.into_iter().next()
+    let mut first_reason = None;
+    for level in levels {
+        let (device, why) = level.iter().find_map(|device| doubtful_devices.shared_devices.get_key_value(device))?;
+        first_reason.get_or_insert_with(|| format!("{device} is not used: {why}"));
+    }
+    first_reason
 }
 
 /// Whether an attempt may still succeed: it has no result yet, its deadline has not passed, and its executor is still

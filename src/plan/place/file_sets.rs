@@ -11,45 +11,53 @@ use hafen_state::{BusyDisk, Phase, State};
 /// outweighs the difference and brings the role back; a small weight only names the first primary.
 const PRIMARY_SCORE: i64 = 100;
 const IN_SYNC_SCORE: i64 = 50;
-/// A node whose files are unfit comes after all usual preferences.
+/// A node whose files are invalid comes after all usual preferences.
 const INVALID_FILES_SCORE: i64 = -100_000;
 
 impl<'a> PlanContext<'a> {
-    /// Whether the running copy on this node takes changed files over now: true without a stop, false by a restart.
-    fn updates_files_in_place(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<bool> {
+    /// Whether it is the turn of this claim's node to apply changed files.
+    fn is_next_to_update_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let resource_info = &self.resources[resource];
-        let updating_node =
+        let next_node =
             resource_info.file_update_node.get_or_init(|| self.state.next_node_for_files(self.spec, resource_info.id));
-        (updating_node.as_ref() == Some(&live_claim.key.node))
-            .then(|| resource_info.file_set.is_some_and(|file_set| file_set.on_change.is_in_place()))
+        next_node.as_ref() == Some(&live_claim.key.node)
+    }
+
+    /// Whether a running instance applies changed files without a restart.
+    fn updates_files_in_place(&self, resource: ResourceIdx) -> bool {
+        self.resources[resource].file_set.is_some_and(|file_set| file_set.on_change.is_in_place())
     }
 
     pub fn must_reload_files(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
-        self.updates_files_in_place(resource, live_claim) == Some(true)
+        self.is_next_to_update_files(resource, live_claim) && self.updates_files_in_place(resource)
     }
 
-    /// Why a copy that is well must be restarted.
+    /// Why a healthy copy must be restarted.
     pub fn file_set_restart_reason(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<Reason> {
-        let (resource_info, claim) = (&self.resources[resource], live_claim.claim);
-        let missed_promotion = || {
-            self.state
-                .primaries
-                .get(resource_info.id)
-                .is_some_and(|primary| claim.found_by_probe || claim.granted_at < primary.since)
-        };
-        match claim.phase {
-            Phase::Running
-                if self.needs_rejoin(resource, &live_claim.key.node)
-                    && missed_promotion()
-                    && self.state.serving_primary(resource_info.id).is_some() =>
-            {
-                Some(Reason::Rejoins)
-            }
-            Phase::Running | Phase::Demoting if self.updates_files_in_place(resource, live_claim) == Some(false) => {
-                Some(Reason::FilesChanged)
-            }
-            _ => None,
+        let phase = live_claim.claim.phase;
+        if phase == Phase::Running && self.must_restart_to_rejoin(resource, live_claim) {
+            return Some(Reason::Rejoins);
         }
+        if matches!(phase, Phase::Running | Phase::Demoting)
+            && self.is_next_to_update_files(resource, live_claim)
+            && !self.updates_files_in_place(resource)
+        {
+            return Some(Reason::FilesChanged);
+        }
+        None
+    }
+
+    /// Whether a copy needs its `rejoin`, may have started before the last promotion, and has a primary to copy from.
+    fn must_restart_to_rejoin(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
+        let id = self.resources[resource].id;
+        let claim = live_claim.claim;
+        self.needs_rejoin(resource, &live_claim.key.node)
+            && self
+                .state
+                .primaries
+                .get(id)
+                .is_some_and(|primary| claim.found_by_probe || claim.granted_at < primary.since)
+            && self.state.serving_primary(id).is_some()
     }
 
     fn needs_rejoin(&self, resource: ResourceIdx, node: &NodeId) -> bool {
@@ -60,80 +68,85 @@ impl<'a> PlanContext<'a> {
     /// How much of each kind of capacity a resource needs. A guest keeps the memory with which it was started.
     pub fn utilization(&self, resource: ResourceIdx) -> impl Iterator<Item = (&'a str, i64)> + use<'a> {
         let resource_info = &self.resources[resource];
-        let keeps_running = || {
-            resource_info
+        let mut extra_memory = 0;
+        if let Some(started_guest) = self.state.started_guests.get(resource_info.id)
+            && let Some(guest_spec) = self.spec.guests.all.get(resource_info.id)
+            && resource_info
                 .claims
                 .iter()
                 .any(|live_claim| !live_claim.is_ending() && !self.nodes[live_claim.node].is_unclean())
-        };
-        let extra_memory =
-            match self.state.started_guests.get(resource_info.id).zip(self.spec.guests.all.get(resource_info.id)) {
-                Some((started_guest, guest_spec)) if keeps_running() => {
-                    started_guest.memory.0 as i64 - guest_spec.memory.0 as i64
-                }
-                Some(_) | None => 0,
-            };
+        {
+            extra_memory = started_guest.memory.0 as i64 - guest_spec.memory.0 as i64;
+        }
         let amounts = resource_info.spec.utilization.iter();
         amounts
             .map(move |(kind, amount)| (kind.as_str(), if kind == "memory" { amount + extra_memory } else { *amount }))
     }
 
-    /// None: nothing says that the copy on this node has the data.
+    /// The promotion score that hafen gives a copy. None: nothing says that the copy on this node has the data.
     pub fn builtin_promotion_score(&self, resource: ResourceIdx, node: NodeIdx) -> Option<Score> {
-        let (resource_info, node_id) = (&self.resources[resource], self.nodes[node].id);
-        let (is_primary, has_data) = match self.state.primaries.get(resource_info.id) {
-            Some(primary) => (
-                primary.node.as_ref() == Some(node_id),
-                self.state.behind_reason(self.spec, resource_info.id, node_id).is_none(),
-            ),
-            None => (
-                resource_info
-                    .claims
-                    .iter()
-                    .any(|live_claim| live_claim.node == node && live_claim.claim.role == Role::Promoted),
-                resource_info.file_set?.promote_if.is_none(),
-            ),
-        };
-        is_primary.then_some(PRIMARY_SCORE).or(has_data.then_some(IN_SYNC_SCORE)).map(Score::new)
+        let resource_info = &self.resources[resource];
+        let node_id = self.nodes[node].id;
+        let is_primary;
+        let has_data;
+        if let Some(primary) = self.state.primaries.get(resource_info.id) {
+            is_primary = primary.node.as_ref() == Some(node_id);
+            has_data = self.state.behind_reason(self.spec, resource_info.id, node_id).is_none();
+        } else {
+            is_primary = resource_info
+                .claims
+                .iter()
+                .any(|live_claim| live_claim.node == node && live_claim.claim.role == Role::Promoted);
+            has_data = resource_info.file_set?.promote_if.is_none();
+        }
+        if is_primary {
+            Some(Score::new(PRIMARY_SCORE))
+        } else if has_data {
+            Some(Score::new(IN_SYNC_SCORE))
+        } else {
+            None
+        }
     }
 
-    /// Passes to the sink what speaks against starting a resource on each node.
-    pub fn visit_file_and_disk_parts(
+    /// Passes to the sink the penalty for each node on which files that a resource reads are invalid.
+    pub fn visit_invalid_file_parts(
         &self,
         resource: ResourceIdx,
         sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
     ) {
+        // The penalty must not ban the node.
+        if self.quirks.has(Quirk::NegativeScoreBans) {
+            return;
+        }
         let resource_info = &self.resources[resource];
-        // With Pacemaker's scoring a negative sum would bar the node.
-        for file_set in self.spec.files.read_by(resource_info.id).filter(|_| !self.quirks.has(Quirk::NegativeScoreBans))
-        {
+        for file_set in self.spec.files.read_by(resource_info.id) {
             for (node, node_info) in self.nodes.iter_enumerated() {
-                let reason = self.state.file_error(self.spec, file_set, node_info.id);
-                if let Some(reason) =
-                    reason.filter(|_| !resource_info.claims.iter().any(|live_claim| live_claim.node == node))
+                if let Some(reason) = self.state.file_error(self.spec, file_set, node_info.id)
+                    && resource_info.claim_on(node).is_none()
                 {
                     sink(node, Score::new(INVALID_FILES_SCORE), ScoreSource::FilesInvalid(reason));
                 }
             }
         }
+    }
+
+    /// Passes to the sink the bans that protect replicated data and the disks of guests.
+    pub fn visit_data_bans(&self, resource: ResourceIdx, sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>)) {
+        let resource_info = &self.resources[resource];
         if resource_info.file_set.is_none() {
             return;
         }
-        // A guest that has left git is about to let go of its disks.
-        let stays_busy = |busy_disk: &BusyDisk<'_>| match busy_disk {
+        let busy_disk = self.state.busy_disk(self.spec, resource_info.id).filter(|busy_disk| match busy_disk {
+            // A guest that was removed from git is about to release its disks.
             BusyDisk::InUse { user, .. } => self.resource_indexes.contains_key(user),
             BusyDisk::BeingDestroyed(_) => true,
-        };
-        let busy_disk = self.state.busy_disk(self.spec, resource_info.id).filter(stays_busy);
+        });
+        let guest = self.spec.guests.all.get(resource_info.id);
         for (node, node_info) in self.nodes.iter_enumerated() {
-            let claim = resource_info
-                .claims
-                .iter()
-                .find(|live_claim| live_claim.node == node)
-                .map(|live_claim| live_claim.claim);
+            let live_claim = resource_info.claim_on(node);
             // `rejoin` may throw data away, so it never runs without a primary to get them from.
             if self.needs_rejoin(resource, node_info.id)
-                && !claim.is_some_and(|claim| claim.is_running())
+                && !live_claim.is_some_and(|live_claim| live_claim.claim.is_running())
                 && self.state.serving_primary(resource_info.id).is_none()
             {
                 sink(node, Score::NEVER, ScoreSource::AwaitsPrimary);
@@ -141,28 +154,25 @@ impl<'a> PlanContext<'a> {
             if self.state.has_diverged(self.spec, resource_info.id, node_info.id) {
                 sink(node, Score::NEVER, ScoreSource::Diverged);
             }
-            if let Some(busy_disk) = busy_disk.filter(|_| claim.is_none()) {
+            if live_claim.is_some() {
+                continue;
+            }
+            if let Some(busy_disk) = busy_disk {
                 sink(node, Score::NEVER, ScoreSource::DiskBusy(busy_disk));
             }
-            let replicated_disks = self
-                .spec
-                .guests
-                .all
-                .get(resource_info.id)
-                .filter(|_| claim.is_none())
-                .into_iter()
-                .flat_map(|guest| guest.replicated_disks());
-            for (disk, problem) in replicated_disks
-                .filter_map(|disk| Some((disk, self.state.disks.get(disk)?.unusable_reason(node_info.id)?)))
-            {
-                sink(node, Score::NEVER, ScoreSource::DiskReplicaUnusable(disk, problem));
+            for disk in guest.into_iter().flat_map(|guest| guest.replicated_disks()) {
+                if let Some(problem) =
+                    self.state.disks.get(disk).and_then(|record| record.unusable_reason(node_info.id))
+                {
+                    sink(node, Score::NEVER, ScoreSource::DiskReplicaUnusable(disk, problem));
+                }
             }
         }
     }
 }
 
-/// Whether the files of a resource are still to come on a node. Its unit may be among them, so "not installed" says
-/// nothing yet.
+/// Whether the files of a resource are still to be written on a node. Its systemd unit may be among them, so "not
+/// installed" means nothing yet.
 pub fn are_files_pending(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> bool {
     let Some(file_set) = spec.files.of_resource(resource).filter(|file_set| file_set.eligible_nodes.contains_key(node))
     else {

@@ -11,11 +11,15 @@
 use crate::index::{IndexVec, NodeIdx};
 use crate::pacemaker::remote::RemoteAccess;
 use crate::place::context::PlanContext;
+use crate::place::reasons::override_reason;
 use crate::place::score::has_other_eligible_node;
-use hafen_model::{DeviceId, FenceWhen, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec};
-use hafen_state::{ClaimFailure, Membership, NodeState, Override, OverrideKind, OverrideScope, State};
+use hafen_model::{
+    DeviceId, FenceWhen, FencingDevice, NodeDefinition, NodeId, NodeRole, QuorumLoss, Reason, ResourceId, Spec,
+};
+use hafen_state::{ClaimFailure, Membership, NodeDocument, NodeState, Override, OverrideKind, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// What the planner knows about one node.
 pub struct NodeInfo<'a> {
     pub id: &'a NodeId,
     /// The node's document in the wanted spec, else the copy kept in the state.
@@ -40,12 +44,47 @@ impl NodeInfo<'_> {
     pub fn is_available(&self) -> bool {
         self.unavailability.is_none()
     }
+
+    /// Whether the node is online and not about to be fenced.
+    pub fn is_online_and_clean(&self) -> bool {
+        self.availability == NodeAvailability::Online && !self.is_unclean()
+    }
+
+    /// Whether the node is unclean, and a fencing attempt can prove it off.
+    pub fn needs_fence_attempt(&self) -> bool {
+        self.is_unclean() && self.fence_method == FenceMethod::Device
+    }
+
+    /// Whether the node must report on a resource before that starts anywhere.
+    pub fn must_be_probed(&self) -> bool {
+        self.can_run_resources && self.availability != NodeAvailability::Absent
+    }
+
+    /// Whether the node may run the connection to a remote node.
+    pub fn can_host_connection(&self) -> bool {
+        self.is_available() && self.remote_access.is_none()
+    }
+
+    /// The kind of the override that makes the node unavailable, if one does.
+    pub fn evacuating_override(&self) -> Option<&OverrideKind> {
+        match &self.unavailability {
+            Some(UnavailableReason::Drained(override_entry)) => Some(&override_entry.kind),
+            _ => None,
+        }
+    }
+
+    /// How much of one kind of capacity the node has in all.
+    pub fn capacity(&self, kind: &str) -> i64 {
+        self.document.and_then(|document| document.capacity.get(kind)).copied().unwrap_or(0)
+    }
+
     /// Whether the node gets no action but fencing, because it is silent or about to be fenced.
     pub fn is_unclean(&self) -> bool {
         self.availability == NodeAvailability::Suspect || self.fence_reason.is_some()
     }
 }
 
+/// The membership of a node, as far as the planner cares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeAvailability {
     Online,
@@ -56,12 +95,15 @@ pub enum NodeAvailability {
     Absent,
 }
 
+/// Why a node gets no instances.
 #[derive(Debug, Clone)]
 pub enum UnavailableReason<'a> {
+    /// The spec has no Node document for it.
     Unlisted,
     Witness,
     NotOnline(NodeAvailability),
     Drained(&'a Override),
+    /// This resource failed there with `onFail: Standby`.
     Standby(&'a ResourceId),
     Maintenance,
     ToBeFenced,
@@ -117,9 +159,11 @@ pub fn classify_nodes<'a>(spec: &'a Spec, state: &'a State) -> IndexVec<NodeIdx,
             overrides.entry(node).or_default().push(override_entry);
         }
     }
-    let overrides_of = |id| overrides.get(id).map_or(&[][..], Vec::as_slice);
-    let mut nodes: Vec<NodeInfo<'a>> =
-        names.into_iter().map(|id| classify_node(spec, state, id, overrides_of(id), all_in_maintenance)).collect();
+    let mut nodes = Vec::with_capacity(names.len());
+    for id in names {
+        let node_overrides = overrides.get(id).map(Vec::as_slice).unwrap_or_default();
+        nodes.push(classify_node(spec, state, id, node_overrides, all_in_maintenance));
+    }
     apply_standby(spec, state, &mut nodes);
     nodes.into()
 }
@@ -182,23 +226,7 @@ fn classify_node<'a>(
         unavailability,
         in_maintenance,
         fence_reason: None,
-        fence_method: match state.without_quorum && availability != NodeAvailability::Online {
-            true => FenceMethod::Impossible(FenceObstacle::NoQuorum),
-            false => match fence_method(spec, node_state, document) {
-                // If no lease can prove the node off, report that instead of waiting forever.
-                FenceMethod::Timeout
-                    if availability == NodeAvailability::Suspect
-                        && policy_needs_lease(spec)
-                        && state.is_from_live_cluster() =>
-                {
-                    match state.lease_expiry_wait(id) {
-                        Ok(_) => FenceMethod::Timeout,
-                        Err(error) => FenceMethod::Impossible(FenceObstacle::LeaseUnusable(error.to_string())),
-                    }
-                }
-                other => other,
-            },
-        },
+        fence_method: current_fence_method(spec, state, id, availability, document),
         can_run_resources: document.is_none_or(|document| document.role.runs_resources()),
         remote_access: document.filter(|document| document.role == NodeRole::Remote).map(|_| RemoteAccess {
             connection: None,
@@ -208,9 +236,28 @@ fn classify_node<'a>(
     }
 }
 
-/// Whether [`FenceMethod::Timeout`] means the end of a lease; otherwise it means the assumption `assumeOff`.
-fn policy_needs_lease(spec: &Spec) -> bool {
-    spec.cluster.fencing.enabled
+/// How a node could be proven off in the present state of the cluster.
+fn current_fence_method(
+    spec: &Spec,
+    state: &State,
+    id: &NodeId,
+    availability: NodeAvailability,
+    document: Option<&NodeDefinition>,
+) -> FenceMethod {
+    if state.without_quorum && availability != NodeAvailability::Online {
+        return FenceMethod::Impossible(FenceObstacle::NoQuorum);
+    }
+    let method = configured_fence_method(spec, state.nodes.get(id), document);
+    // With fencing disabled, `Timeout` stands for `assumeOff`, which needs no lease.
+    let awaits_lease = method == FenceMethod::Timeout
+        && spec.cluster.fencing.enabled
+        && availability == NodeAvailability::Suspect
+        && state.is_from_live_cluster();
+    // If no lease can prove the node off, report that instead of waiting forever.
+    if awaits_lease && let Err(error) = state.lease_expiry_wait(id) {
+        return FenceMethod::Impossible(FenceObstacle::LeaseUnusable(error.to_string()));
+    }
+    method
 }
 
 /// Whether an override removes all instances from a node.
@@ -218,7 +265,12 @@ fn evacuates_node(kind: &OverrideKind) -> bool {
     matches!(kind, OverrideKind::Drain | OverrideKind::Shutdown | OverrideKind::Disarm)
 }
 
-fn fence_method(spec: &Spec, node_state: Option<&NodeState>, document: Option<&NodeDefinition>) -> FenceMethod {
+/// How the manifests allow a node to be proven off.
+fn configured_fence_method(
+    spec: &Spec,
+    node_state: Option<&NodeState>,
+    document: Option<&NodeDefinition>,
+) -> FenceMethod {
     let policy = &spec.cluster.fencing;
     if !policy.enabled {
         return match policy.assume_off {
@@ -227,27 +279,20 @@ fn fence_method(spec: &Spec, node_state: Option<&NodeState>, document: Option<&N
         };
     }
     let levels = document.map(|document| document.fencing.as_slice()).unwrap_or_default();
-    let stored_document = node_state.and_then(|node_state| node_state.document.as_ref());
-    let is_watchdog_only = |level: &Vec<DeviceId>| {
-        level.iter().all(|device| is_watchdog(spec, stored_document.map(|document| &document.devices), device))
-    };
-    match levels.iter().any(|level| !level.is_empty()) {
-        false => FenceMethod::Impossible(FenceObstacle::NoDevices),
-        true if levels.iter().filter(|level| !level.is_empty()).all(is_watchdog_only) => FenceMethod::Timeout,
-        true => FenceMethod::Device,
+    let stored_document = node_state.and_then(|node_state| node_state.document.as_deref());
+    if levels.iter().all(Vec::is_empty) {
+        FenceMethod::Impossible(FenceObstacle::NoDevices)
+    } else if levels.iter().flatten().all(|device| is_watchdog(spec, stored_document, device)) {
+        FenceMethod::Timeout
+    } else {
+        FenceMethod::Device
     }
 }
 
 /// Whether a device of a node is its watchdog.
-pub fn is_watchdog(
-    spec: &Spec,
-    stored_devices: Option<&BTreeMap<DeviceId, hafen_model::FencingDevice>>,
-    device: &DeviceId,
-) -> bool {
-    stored_devices
-        .and_then(|stored_devices| stored_devices.get(device))
-        .or_else(|| spec.devices.get(device))
-        .is_some_and(hafen_model::FencingDevice::is_watchdog)
+pub fn is_watchdog(spec: &Spec, stored_document: Option<&NodeDocument>, device: &DeviceId) -> bool {
+    let stored_device = stored_document.and_then(|document| document.devices.get(device));
+    stored_device.or_else(|| spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
 
 /// Marks the nodes that must be fenced whatever runs there.
@@ -258,7 +303,8 @@ pub fn is_watchdog(
 pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     skip_fencing_if_unmanaged(ctx);
     let online_count = ctx.nodes.iter().filter(|node_info| node_info.availability == NodeAvailability::Online).count();
-    let (mut fence_requests, mut fence_failures) = (requested_fencings(ctx.state), failures_needing_fencing(ctx));
+    let mut fence_requests = requested_fencings(ctx.state);
+    let mut fence_failures = failures_needing_fencing(ctx);
     for (node, reason) in &ctx.ticket_fence_reasons {
         fence_requests.entry(ctx.nodes[*node].id).or_insert_with(|| reason.clone());
     }
@@ -275,16 +321,18 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
         }
         let is_online = node_info.availability == NodeAvailability::Online;
         let has_other_online = online_count > usize::from(is_online);
-        let failure =
-            fence_failures.remove(&node).filter(|_| is_online && ctx.state.may_fence_for_failure(node_info.id));
-        let quorum_loss_reason = || (is_online && must_self_fence).then(|| "no quorum".to_owned());
-        if let Some(reason) = fence_requests
-            .remove(node_info.id)
-            .or(failure)
-            .filter(|_| has_other_online || fences_always)
-            .or_else(quorum_loss_reason)
-        {
-            node_info.fence_reason = Some(reason);
+        let mut reason = None;
+        if has_other_online || fences_always {
+            reason = fence_requests.remove(node_info.id);
+            if reason.is_none() && is_online && ctx.state.may_fence_for_failure(node_info.id) {
+                reason = fence_failures.remove(&node);
+            }
+        }
+        if reason.is_none() && is_online && must_self_fence {
+            reason = Some("no quorum".to_owned());
+        }
+        if reason.is_some() {
+            node_info.fence_reason = reason;
             node_info.unavailability.get_or_insert(UnavailableReason::ToBeFenced);
         }
     }
@@ -320,6 +368,7 @@ fn skip_fencing_if_unmanaged(ctx: &mut PlanContext<'_>) {
     }
 }
 
+/// The nodes for which an operator or another node has requested fencing, with the reason.
 fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
     let mut fence_requests = BTreeMap::new();
     for override_entry in state
@@ -328,9 +377,7 @@ fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
         .filter(|override_entry| override_entry.kind.is_fence() && is_override_active(state, override_entry))
     {
         if let OverrideScope::Node(node) = &override_entry.scope {
-            fence_requests.entry(node).or_insert_with(|| {
-                Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }.to_string()
-            });
+            fence_requests.entry(node).or_insert_with(|| override_reason(override_entry).to_string());
         }
     }
     for (node, fence_order) in &state.condemned {
@@ -347,13 +394,12 @@ fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> 
     let fences_always = ctx.spec.cluster.fencing.when == FenceWhen::Always;
     let mut failures = BTreeMap::new();
     for (resource, resource_info) in ctx.resources.iter_enumerated() {
-        for live_claim in
-            resource_info.claims.iter().filter(|live_claim| !ctx.is_fixed_by_container_restart(resource, live_claim))
-        {
-            let failure = live_claim.claim.failure.as_ref().filter(|failure| failure.fence && !failure.blocked);
-            if let Some(failure) =
-                failure.filter(|_| fences_always || has_other_eligible_node(ctx, resource, live_claim.node))
-            {
+        for live_claim in &resource_info.claims {
+            let Some(failure) = &live_claim.claim.failure else { continue };
+            if !failure.fence || failure.blocked || ctx.is_fixed_by_container_restart(resource, live_claim) {
+                continue;
+            }
+            if fences_always || has_other_eligible_node(ctx, resource, live_claim.node) {
                 failures
                     .entry(live_claim.node)
                     .or_insert_with(|| format!("{}: {}", live_claim.key.instance, failure.text));

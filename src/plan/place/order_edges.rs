@@ -3,17 +3,18 @@
 //! Input: the [`PlanContext`]. Output: [`OrderEdge`]s in a fixed order, each with the rule that pairs up the instances.
 //!
 //! A group has started when its last member has, and it begins to stop with its last member. An order constraint on a
-//! group therefore binds one end of it, and the links within the group cover the other members. If a group needs a
+//! group therefore binds one end of it, and the edges within the group cover the other members. If a group needs a
 //! resource, each member waits for that resource and stops before it. A resource that must run where another one is
 //! promoted also starts after that promotion.
 
 use crate::index::ResourceIdx;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
-use hafen_model::{Colocation, Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
+use hafen_model::{Order, OrderAction, OrderEnd, OrderStrength, Role, Strength};
 use hafen_state::SECTIONS_LEVEL;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
+/// An action of the primitive `first` comes before an action of the primitive `then`.
 #[derive(Debug, Clone, Copy)]
 pub struct OrderEdge {
     pub first: ResourceIdx,
@@ -23,7 +24,7 @@ pub struct OrderEdge {
     pub strength: OrderStrength,
     pub symmetric: bool,
     pub pairing: InstancePairing,
-    /// Links with the same number are alternatives: one satisfied link is enough.
+    /// Edges with the same number are alternatives: one satisfied edge is enough.
     pub alternative_set: Option<usize>,
     /// How many copies of `first` are enough. None: one is enough, but copies that are starting are waited for.
     pub min_instances: Option<u32>,
@@ -33,24 +34,38 @@ pub struct OrderEdge {
 }
 
 impl OrderEdge {
+    /// The required, symmetric order of two starts that a group or a container implies.
+    fn implied(first: ResourceIdx, then: ResourceIdx, pairing: InstancePairing) -> Self {
+        Self {
+            first,
+            first_action: OrderAction::Start,
+            then,
+            then_action: OrderAction::Start,
+            strength: OrderStrength::Required,
+            symmetric: true,
+            pairing,
+            alternative_set: None,
+            min_instances: None,
+            is_direct: true,
+        }
+    }
+
     /// Whether `then` cannot run, or cannot be promoted, without `first`.
     pub fn is_requirement(&self) -> bool {
-        let is_start_or_promote = |action| matches!(action, OrderAction::Start | OrderAction::Promote);
-        self.strength == OrderStrength::Required
-            && is_start_or_promote(self.first_action)
-            && is_start_or_promote(self.then_action)
+        self.strength == OrderStrength::Required && brings_up(self.first_action) && brings_up(self.then_action)
     }
+
     pub fn waits_for_promotion(&self) -> bool {
         self.first_action == OrderAction::Promote
     }
+
     /// Whether `then` runs on top of `first`: it starts after `first` is up and stops before `first` stops.
     pub fn is_stacked(&self) -> bool {
-        let is_start_or_promote = matches!(self.first_action, OrderAction::Start | OrderAction::Promote);
-        is_start_or_promote && self.then_action == OrderAction::Start && self.symmetric
+        brings_up(self.first_action) && self.then_action == OrderAction::Start && self.symmetric
     }
 }
 
-/// Which instances of two linked resources depend on each other.
+/// Which instances of two ordered resources depend on each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InstancePairing {
     /// Members of one copy of a group.
@@ -60,46 +75,32 @@ pub enum InstancePairing {
     All,
 }
 
+/// All orders between primitives: within groups, of containers, of the spec, and after promotions.
 pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
     let mut orderings = Vec::new();
     for group in ctx.spec.groups.keys() {
         for pair in ctx.members(group).windows(2) {
-            let ordering_for = |action| OrderEdge {
-                first: pair[0],
-                first_action: action,
-                then: pair[1],
-                then_action: action,
-                strength: OrderStrength::Required,
-                symmetric: true,
-                pairing: InstancePairing::SameInstance,
-                alternative_set: None,
-                min_instances: None,
-                is_direct: true,
-            };
-            orderings.push(ordering_for(OrderAction::Start));
+            let starts = OrderEdge::implied(pair[0], pair[1], InstancePairing::SameInstance);
+            orderings.push(starts);
             if ctx.is_promotable(pair[0]) {
-                orderings.push(OrderEdge { strength: OrderStrength::Advisory, ..ordering_for(OrderAction::Promote) });
+                orderings.push(OrderEdge {
+                    first_action: OrderAction::Promote,
+                    then_action: OrderAction::Promote,
+                    strength: OrderStrength::Advisory,
+                    ..starts
+                });
             }
         }
     }
-    orderings.extend(ctx.containment_pairs().map(|(contained, container)| OrderEdge {
-        first: container,
-        first_action: OrderAction::Start,
-        then: contained,
-        then_action: OrderAction::Start,
-        strength: OrderStrength::Required,
-        symmetric: true,
-        pairing: InstancePairing::All,
-        alternative_set: None,
-        min_instances: None,
-        is_direct: true,
-    }));
+    for (contained, container) in ctx.containment_pairs() {
+        orderings.push(OrderEdge::implied(container, contained, InstancePairing::All));
+    }
     for (order_index, order) in ctx.spec.orders.values().enumerate() {
         let alternative_set = (!order.alternatives.is_empty()).then_some(order_index);
         for end in std::iter::once(&order.first).chain(&order.alternatives) {
             let Some(ordering) = order_edge(ctx, order, end, alternative_set) else { continue };
             orderings.push(ordering);
-            orderings.extend(later_member_edges(ctx, order, ordering));
+            add_later_member_edges(ctx, order, ordering, &mut orderings);
         }
     }
     if !ctx.quirks.has(Quirk::NoImpliedOrders) && ctx.state.feature_level >= SECTIONS_LEVEL {
@@ -111,34 +112,29 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
 /// Orders a resource after a promotion if it must run where that promotion happens, even if no order says so. An order
 /// in the opposite direction takes precedence.
 fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>) {
-    let follows_promoted = |colocation: &&Colocation| {
+    for colocation in ctx.spec.colocations.values() {
         let needs_same_node = colocation.strength == Strength::Required && colocation.node_label.is_none();
-        needs_same_node && colocation.with.role == Some(Role::Promoted) && colocation.resource.role.is_none()
-    };
-    for colocation in ctx.spec.colocations.values().filter(follows_promoted) {
-        let ends = (ctx.last_member_of(&colocation.with.resource), ctx.first_member_of(&colocation.resource.resource));
-        let (Some(first), Some(then)) = ends else { continue };
+        if !needs_same_node || colocation.with.role != Some(Role::Promoted) || colocation.resource.role.is_some() {
+            continue;
+        }
+        let Some(first) = ctx.last_member_of(&colocation.with.resource) else { continue };
+        let Some(then) = ctx.first_member_of(&colocation.resource.resource) else { continue };
         if first == then || !ctx.is_promotable(first) || comes_after(orderings, first, then) {
             continue;
         }
         orderings.push(OrderEdge {
-            first,
             first_action: OrderAction::Promote,
-            then,
-            then_action: OrderAction::Start,
             strength: OrderStrength::Advisory,
-            symmetric: true,
-            pairing: pairing_of(ctx, first, then),
-            alternative_set: None,
-            min_instances: None,
             is_direct: false,
+            ..OrderEdge::implied(first, then, pairing_of(ctx, first, then))
         });
     }
 }
 
-/// Whether `what` is ordered after `other`, directly or through other resources.
+/// Whether `resource` is ordered after `predecessor`, directly or through other resources.
 fn comes_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: ResourceIdx) -> bool {
-    let (mut visited, mut queue) = (BTreeSet::from([resource]), vec![resource]);
+    let mut visited = BTreeSet::from([resource]);
+    let mut queue = vec![resource];
     while let Some(then) = queue.pop() {
         let incoming = orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
         queue.extend(incoming.map(|ordering| ordering.first));
@@ -146,20 +142,30 @@ fn comes_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: Reso
     visited.contains(&predecessor)
 }
 
+/// The edge for an order of the spec, from one of its alternatives. None: both ends are the same primitive.
 fn order_edge(
     ctx: &PlanContext<'_>,
     order: &Order,
     end: &OrderEnd,
     alternative_set: Option<usize>,
 ) -> Option<OrderEdge> {
-    let first = ctx.ordered_member(&end.resource, end.action, true)?;
-    let then = ctx.ordered_member(&order.then.resource, order.then.action, false)?;
-    let is_clone = ctx.spec.clones.contains_key(&end.resource);
-    let min_instances = match order.any_copy && is_clone {
-        true => Some(1),
-        false => ctx.spec.clones.get(&end.resource).and_then(|clone| clone.min_running),
+    // A group has started when its last member has, and has stopped when its first member has.
+    let first =
+        if brings_up(end.action) { ctx.last_member_of(&end.resource)? } else { ctx.first_member_of(&end.resource)? };
+    let then = if brings_up(order.then.action) {
+        ctx.first_member_of(&order.then.resource)?
+    } else {
+        ctx.last_member_of(&order.then.resource)?
     };
-    (first != then).then(|| OrderEdge {
+    if first == then {
+        return None;
+    }
+    let min_instances = match ctx.spec.clones.get(&end.resource) {
+        Some(_) if order.any_copy => Some(1),
+        Some(clone) => clone.min_running,
+        None => None,
+    };
+    Some(OrderEdge {
         first,
         first_action: end.action,
         then,
@@ -174,23 +180,27 @@ fn order_edge(
     })
 }
 
-/// If a group needs a resource, makes each later member wait for it too, and stop before it. The link of the first
+/// If a group needs a resource, makes each later member wait for it too, and stop before it. The edge of the first
 /// member is not enough: that member may already run without the resource, or may have stopped before the others.
-fn later_member_edges<'w>(
-    ctx: &'w PlanContext<'_>,
-    order: &'w Order,
-    ordering: OrderEdge,
-) -> impl Iterator<Item = OrderEdge> + 'w {
-    let gates_start = ordering.is_requirement() && ordering.then_action == OrderAction::Start;
-    let members = if gates_start { ctx.members(&order.then.resource) } else { Vec::new() };
-    let later_members = members.into_iter().filter(move |member| *member != ordering.then && *member != ordering.first);
-    later_members.map(move |then| OrderEdge { then, is_direct: false, ..ordering })
+fn add_later_member_edges(ctx: &PlanContext<'_>, order: &Order, ordering: OrderEdge, orderings: &mut Vec<OrderEdge>) {
+    if !ordering.is_requirement() || ordering.then_action != OrderAction::Start {
+        return;
+    }
+    for member in ctx.members(&order.then.resource) {
+        if member != ordering.then && member != ordering.first {
+            orderings.push(OrderEdge { then: member, is_direct: false, ..ordering });
+        }
+    }
 }
 
-/// Collects the needs into sets of alternatives. A set holds if one of its links does.
+fn brings_up(action: OrderAction) -> bool {
+    matches!(action, OrderAction::Start | OrderAction::Promote)
+}
+
+/// Collects the requirements into sets of alternatives. A set is satisfied if one of its edges is.
 pub fn requirement_sets(orderings: &[OrderEdge]) -> Vec<Vec<&OrderEdge>> {
     let mut sets: Vec<Vec<&OrderEdge>> = Vec::new();
-    let mut set_indexes = std::collections::BTreeMap::new();
+    let mut set_indexes = BTreeMap::new();
     for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
         match ordering.alternative_set {
             None => sets.push(vec![ordering]),

@@ -1,23 +1,23 @@
 //! Decides which instances stay where they are, whatever the scores say.
 //!
 //! These are instances that may not be touched, instances whose claim nothing can end, and instances that wait for the
-//! next try of a failed live migration. This module also finds the home node of a resource that has moved, was moved by
-//! hand, or failed to move.
+//! next try of a failed live migration. This module also finds the node to which a resource sticks after it has moved,
+//! was moved by hand, or failed to move.
 //!
-//! Input: the claims of a plain resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
+//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
 //! scores decide.
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
-use crate::place::nodes::{FenceMethod, UnavailableReason};
-use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::nodes::FenceMethod;
+use crate::place::placer::{PlacedInstance, Placer, add_scores};
 use crate::place::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};
-use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Role, Score};
+use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Score};
 use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 
 impl ResourceInfo<'_> {
-    /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`state::migration`).
+    /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`claims::migration`).
     pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
         let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.quirks.has(Quirk::MigrationAsMove);
         is_supported && self.spec.migratable && self.clone.is_none()
@@ -29,25 +29,23 @@ impl PlanContext<'_> {
     /// other node, because a failed migration is no reason to leave a resource stopped.
     pub fn is_ban_waived(&self, resource: ResourceIdx, node: NodeIdx, source: &ScoreSource<'_>) -> bool {
         let resource_info = &self.resources[resource];
-        let had_failed_migration = || {
-            resource_info.history.iter().any(|(record_node, record)| *record_node == node && record.is_migration_ban())
-        };
+
         matches!(source, ScoreSource::StartFailed { .. } | ScoreSource::FailureThreshold(_))
             && resource_info.can_migrate_live(self)
             && !resource_info.claims.iter().any(|live_claim| live_claim.node != node && self.may_still_run(live_claim))
-            && had_failed_migration()
+            && resource_info
+                .history
+                .iter()
+                .any(|(record_node, record)| *record_node == node && record.is_migration_ban())
     }
 
-    /// Whether the instance runs on a clean node, or a check after a failed migration is about to tell.
+    /// Whether the instance runs on a clean node, or a probe after a failed migration is about to show if it does.
     fn may_still_run(&self, live_claim: &LiveClaim<'_>) -> bool {
-        let awaits_check = || self.state.needs_source_probe(live_claim.key);
-        !self.nodes[live_claim.node].is_unclean() && (live_claim.claim.is_running() || awaits_check())
+        !self.nodes[live_claim.node].is_unclean()
+            && (live_claim.claim.is_running() || self.state.needs_source_probe(live_claim.key))
     }
 
-    /// The home node of a plain resource, if it is not the one that its claims or its assignment suggest.
-    ///
-    /// Of several claims, the one that runs counts while the others end. A node where the resource failed to start or
-    /// to arrive never was its home: then home is the node where it was stopped for that move.
+    /// The node that counts as current for an uncloned resource, where its claims or its assignment may suggest another.
     fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.state.feature_level < SECTIONS_LEVEL
@@ -57,88 +55,94 @@ impl PlanContext<'_> {
         {
             return None;
         }
-        let is_start_or_arrival = |action| matches!(action, ActionKind::Start | ActionKind::MigrateFrom);
         match resource_info.claims.as_slice() {
-            [only_claim]
-                if only_claim.claim.failure.as_ref().is_some_and(|failure| is_start_or_arrival(failure.action)) =>
-            {
-                // A node where its last start failed too is not its home.
-                let ran_cleanly = |node: NodeIdx| {
-                    let mut records = resource_info.history.iter().filter(|(record_node, _)| *record_node == node);
-                    records.any(|(_, record)| record.fail_count == 0 && record.last_status == ExecStatus::Exited(0))
-                };
-                let previous_nodes = self.nodes.indexes().filter(|node| *node != only_claim.node && ran_cleanly(*node));
-                previous_nodes
-                    .filter_map(|node| Some((self.stopped_at(resource, node)?, node)))
-                    .max()
-                    .map(|(_, node)| node)
-            }
-            claims @ [_, _, ..] if resource_info.can_migrate_live(self) => {
-                if let Some(source) = claims.iter().find(|live_claim| self.state.needs_source_probe(live_claim.key)) {
-                    return Some(source.node);
-                }
-                let mut healthy_claims = claims.iter().filter(|live_claim| !live_claim.is_ending());
-                healthy_claims
-                    .next()
-                    .filter(|live_claim| live_claim.claim.is_running() && healthy_claims.next().is_none())
-                    .map(|live_claim| live_claim.node)
-            }
-            [] | [_] | [_, _, ..] => None,
+            [only_claim] => self.node_before_failed_move(resource, only_claim),
+            claims @ [_, _, ..] if resource_info.can_migrate_live(self) => self.running_end_of_migration(claims),
+            [] | [_, _, ..] => None,
         }
+    }
+
+    /// If this claim failed to start or to arrive: the node where the resource last ran without a failure.
+    fn node_before_failed_move(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<NodeIdx> {
+        let failure = live_claim.claim.failure.as_ref()?;
+        if !matches!(failure.action, ActionKind::Start | ActionKind::MigrateFrom) {
+            return None;
+        }
+        let mut last_stop = None;
+        for &(node, record) in &self.resources[resource].history {
+            let ran_cleanly = record.fail_count == 0 && record.last_status == ExecStatus::Exited(0);
+            if node != live_claim.node
+                && ran_cleanly
+                && let Some(stopped_at) = self.stopped_at(resource, node)
+            {
+                last_stop = last_stop.max(Some((stopped_at, node)));
+            }
+        }
+        last_stop.map(|(_, node)| node)
+    }
+
+    /// Of the claims that a migration has left, the node of the one that runs while the others end.
+    fn running_end_of_migration(&self, claims: &[LiveClaim<'_>]) -> Option<NodeIdx> {
+        if let Some(source) = claims.iter().find(|live_claim| self.state.needs_source_probe(live_claim.key)) {
+            return Some(source.node);
+        }
+        let mut healthy_claims = claims.iter().filter(|live_claim| !live_claim.is_ending());
+        let healthy_claim = healthy_claims.next()?;
+        (healthy_claim.claim.is_running() && healthy_claims.next().is_none()).then_some(healthy_claim.node)
     }
 }
 
 impl Placer<'_, '_> {
-    /// Keeps a plain resource where it is if it may not be touched.
+    /// Keeps an uncloned resource where it is if it may not be touched.
     pub fn pinned_placement(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
-        let pinned_at = |node, reason| PlacedInstance {
-            number: None,
-            node,
-            running_members: 1,
-            is_promoted: false,
-            reason,
-            is_pinned: true,
-            connection_node: None,
-        };
+
         let lasting_claims =
             resource_info.claims.iter().filter(|live_claim| !self.is_migrating_away(resource, live_claim));
         if let Some(instance) = lasting_claims.clone().find_map(|live_claim| self.pin_for_claim(resource, live_claim)) {
             return Some(instance);
         }
         let current_node = lasting_claims.map(|live_claim| live_claim.node).next();
-        let assigned_node = || {
-            let assignment = self.ctx.assignment.get(&self.ctx.primitive_instance(resource))?;
-            self.ctx.node_indexes.get(&assignment.to.node).copied()
-        };
+
         let in_maintenance = current_node.is_some_and(|node| self.ctx.nodes[node].in_maintenance)
             || self.ctx.is_frozen_by_maintenance(resource);
         if !resource_info.is_managed || in_maintenance {
-            return Some(pinned_at(current_node.or_else(assigned_node), Reason::Unmanaged));
+            return Some(PlacedInstance::pinned(
+                current_node.or_else(|| self.ctx.assigned_node(resource)),
+                Reason::Unmanaged,
+            ));
         }
         if let Some(node) = self.ctx.drifted_node(resource) {
             // A resource that is to be stopped has no assignment and gets none.
-            return Some(pinned_at(assigned_node(), Reason::Drift { node: self.ctx.nodes[node].id.clone() }));
+            return Some(PlacedInstance::pinned(
+                self.ctx.assigned_node(resource),
+                Reason::Drift { node: self.ctx.nodes[node].id.clone() },
+            ));
         }
-        let is_blocked =
-            self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::Block;
-        is_blocked.then(|| pinned_at(assigned_node().or(current_node), Reason::MultipleActive))
+        if self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::Block {
+            return Some(PlacedInstance::pinned(
+                self.ctx.assigned_node(resource).or(current_node),
+                Reason::MultipleActive,
+            ));
+        }
+        None
     }
 
-    /// Whether the resource has left this claim's node, or is leaving it, by live migration. Its home is then the node
-    /// where it arrives.
+    /// Whether the resource has left this claim's node, or is leaving it, by live migration.
     fn is_migrating_away(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
-        let is_arrival = |other: &LiveClaim<'_>| {
+        let resource_info = &self.ctx.resources[resource];
+        let is_leaving = live_claim.claim.phase == Phase::Stopping || live_claim.claim.phase.is_migration_source();
+        if resource_info.clone.is_some() || !is_leaving {
+            return false;
+        }
+        resource_info.claims.iter().any(|other| {
             let is_healthy = other.claim.failure.is_none() && !self.ctx.nodes[other.node].is_unclean();
             let has_arrived = matches!(other.claim.phase, Phase::Running | Phase::MigratingFrom);
             other.key != live_claim.key && is_healthy && has_arrived
-        };
-        let is_leaving = live_claim.claim.phase == Phase::Stopping || live_claim.claim.phase.is_migration_source();
-        let resource_info = &self.ctx.resources[resource];
-        resource_info.clone.is_none() && is_leaving && resource_info.claims.iter().any(is_arrival)
+        })
     }
 
-    /// A resource's own scores, with its stickiness on its home node, and that node.
+    /// Moves a resource's stickiness to the node that counts as its current one. Returns the scores and that node.
     pub fn stick_to_current_node(
         &mut self,
         unit: UnitIdx,
@@ -152,14 +156,14 @@ impl Placer<'_, '_> {
         else {
             return (own_scores, stuck_to_node.or_else(|| ctx.current_node(resource)));
         };
-        let stickiness = Score::new(i64::from(ctx.resources[resource].spec.stickiness));
+        let stickiness = ctx.resources[resource].stickiness();
         let mut deltas = NodeScores::filled(Score::ZERO, own_scores.len());
         deltas[current_node] = stickiness;
         if let Some(stuck_to_node) = stuck_to_node {
             deltas[stuck_to_node] = -stickiness;
         }
         self.trace_deltas(unit, &deltas, &ScoreSource::Stickiness);
-        (super::placer::add_scores(&own_scores, &deltas), Some(current_node))
+        (add_scores(&own_scores, &deltas), Some(current_node))
     }
 
     /// The scores without the bans that `is_ban_waived` ignores; None: there is no such ban.
@@ -167,14 +171,14 @@ impl Placer<'_, '_> {
         if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
         }
-        let mut scores = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
+        let mut scores = self.ctx.zero_scores();
         let mut has_waived_ban = false;
-        visit_score_parts(self.ctx, resource, &mut |node, delta, source| match self
-            .ctx
-            .is_ban_waived(resource, node, &source)
-        {
-            true => has_waived_ban = true,
-            false => scores[node] += delta,
+        visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
+            if self.ctx.is_ban_waived(resource, node, &source) {
+                has_waived_ban = true;
+            } else {
+                scores[node] += delta;
+            }
         });
         has_waived_ban.then_some(scores)
     }
@@ -185,24 +189,17 @@ impl Placer<'_, '_> {
         let resource_info = &self.ctx.resources[resource];
         let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
         let node_info = &self.ctx.nodes[live_claim.node];
-        let is_node_going_down = matches!(&node_info.unavailability, Some(UnavailableReason::Drained(override_entry)) if override_entry.kind != OverrideKind::Drain);
+        let is_node_going_down = node_info.evacuating_override().is_some_and(|kind| *kind != OverrideKind::Drain);
         let failed_migration = resource_info
             .history
             .iter()
             .find(|(_, record)| record.is_migration_ban() && record.retry_ms > self.ctx.state.now_ms);
-        let (_, failure_record) = failed_migration.filter(|(node, _)| *node != live_claim.node)?;
-        let should_stay = !is_node_going_down && resource_info.can_migrate_live(self.ctx);
-        let reason = Reason::FailedBlocked { what: failure_record.last_failure.clone() };
-        let instance = PlacedInstance {
-            number: None,
-            node: Some(live_claim.node),
-            running_members: 1,
-            is_promoted: false,
-            reason,
-            is_pinned: true,
-            connection_node: None,
-        };
-        should_stay.then_some(instance)
+        let (failed_node, record) = failed_migration?;
+        if *failed_node == live_claim.node || is_node_going_down || !resource_info.can_migrate_live(self.ctx) {
+            return None;
+        }
+        let reason = Reason::FailedBlocked { what: record.last_failure.clone() };
+        Some(PlacedInstance::pinned(Some(live_claim.node), reason))
     }
 
     /// Keeps a copy in place if nothing can end its claim now.
@@ -225,16 +222,7 @@ impl Placer<'_, '_> {
             }
             (_, _) => return None,
         };
-        let is_promoted = live_claim.claim.role == Role::Promoted;
-        Some(PlacedInstance {
-            number: live_claim.key.instance.number,
-            node: Some(live_claim.node),
-            running_members: 1,
-            is_promoted,
-            reason,
-            is_pinned: true,
-            connection_node: None,
-        })
+        Some(PlacedInstance::pinned_to_claim(live_claim, reason))
     }
 
     fn is_always_fenced(&self, node: NodeIdx) -> bool {

@@ -17,13 +17,14 @@
 
 use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
+use crate::place::capacity::CapacityBans;
 use crate::place::colocations::ColocationEdge;
-use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
 use crate::place::reservations::{CapacityAmounts, Reservations, add_amounts};
 use crate::place::score::{BaseScores, ScoreSource, base_scores};
-use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
+use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score, Spec};
 use std::borrow::Cow;
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
 /// How far preferences travel along a chain of colocations. In a longer chain every unit is still placed, but the
@@ -48,6 +49,39 @@ pub struct PlacedInstance {
     pub is_pinned: bool,
     /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
     pub connection_node: Option<NodeIdx>,
+}
+
+impl PlacedInstance {
+    pub fn unplaced(number: Option<u32>, reason: Reason) -> Self {
+        Self {
+            number,
+            node: None,
+            running_members: 0,
+            is_promoted: false,
+            reason,
+            is_pinned: false,
+            connection_node: None,
+        }
+    }
+
+    /// An unpromoted copy of which only the first member runs.
+    pub fn on_node(number: Option<u32>, node: NodeIdx, reason: Reason) -> Self {
+        Self { node: Some(node), running_members: 1, ..Self::unplaced(number, reason) }
+    }
+
+    /// The instance of a primitive that stays as it is.
+    pub fn pinned(node: Option<NodeIdx>, reason: Reason) -> Self {
+        Self { node, running_members: 1, is_pinned: true, ..Self::unplaced(None, reason) }
+    }
+
+    /// A copy that stays on the node of this claim, in the claim's role.
+    pub fn pinned_to_claim(live_claim: &LiveClaim<'_>, reason: Reason) -> Self {
+        Self {
+            number: live_claim.key.instance.number,
+            is_promoted: live_claim.claim.role == Role::Promoted,
+            ..Self::pinned(Some(live_claim.node), reason)
+        }
+    }
 }
 
 /// One addition to a node's score: node, amount, cause.
@@ -92,6 +126,7 @@ impl ColocationWalk {
         Self { path: vec![unit], indirect_budget: MAX_INDIRECT_DEPENDANTS }
     }
 
+    /// Adds a unit to the path. Returns false if that would close a cycle or exceed a limit.
     pub fn try_enter(&mut self, unit: UnitIdx) -> bool {
         let is_indirect = self.path.len() > 1;
         if self.path.contains(&unit)
@@ -110,20 +145,22 @@ impl ColocationWalk {
     }
 }
 
+/// One placement in progress.
 pub struct Placer<'w, 'a> {
     pub ctx: &'w PlanContext<'a>,
     pub base_scores: IndexVec<ResourceIdx, BaseScores>,
     pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
-    /// Indexes into `ties`, by unit, the strongest first. `with`: the unit is the dependant. `dependants`: it is the
-    /// primary.
+    /// The colocations in which a unit is the dependant, in the order in which they apply.
     pub primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    /// The colocations in which a unit is the primary, in the order in which they apply.
     pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
-    /// By unit: how many of its ties in `with` need nothing to be placed any more.
+    /// How many of a unit's `primary_edges`, from the first, no longer wait for another unit to be placed.
     resolved_edge_count: IndexVec<UnitIdx, usize>,
+    /// None: the unit is not placed yet.
     pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,
-    /// By unit: the nodes of a clone's copies, in the order in which they were chosen.
+    /// The nodes of a clone's copies, in the order in which they were chosen.
     pub clone_node_order: IndexVec<UnitIdx, Vec<NodeIdx>>,
-    /// By unit: the scores with which it was placed. Empty: it was not placed by its scores.
+    /// The scores with which a unit was placed. Empty: it was not placed by its scores.
     pub final_scores: IndexVec<UnitIdx, NodeScores>,
     /// How many instances each node has got so far.
     pub instance_counts: IndexVec<NodeIdx, u32>,
@@ -141,41 +178,18 @@ impl<'w, 'a> Placer<'w, 'a> {
     pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
-        let (mut primary_edges, mut dependant_edges) =
-            (IndexVec::filled(Vec::new(), unit_count), IndexVec::filled(Vec::new(), unit_count));
+        let mut primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>> = IndexVec::filled(Vec::new(), unit_count);
+        let mut dependant_edges = primary_edges.clone();
         for (edge, colocation) in colocations.iter_enumerated() {
             primary_edges[colocation.dependant].push(edge);
             dependant_edges[colocation.primary].push(edge);
         }
-        let primary_is_group = |colocation: &ColocationEdge<'_>| {
-            colocation_ends(ctx, colocation).is_some_and(|(_, primary)| ctx.spec.groups.contains_key(primary))
-        };
-        for (edges, is_dependant_list) in primary_edges
-            .iter_mut()
-            .map(|edges| (edges, false))
-            .chain(dependant_edges.iter_mut().map(|edges| (edges, true)))
-        {
-            edges.sort_by_key(|edge| {
-                let colocation = &colocations[*edge];
-                let (dependant, primary) =
-                    (first_member_of_unit(ctx, colocation.dependant), first_member_of_unit(ctx, colocation.primary));
-                let priority_of = |first_member: Option<ResourceIdx>| {
-                    first_member.map(|first_member| std::cmp::Reverse(ctx.resources[first_member].spec.priority))
-                };
-                let (strength, ranks) = match ctx.quirks.has(Quirk::ColocationsByName) {
-                    false => (
-                        colocation.score.value().abs(),
-                        (ctx.document_rank(colocation.dependant), ctx.document_rank(colocation.primary)),
-                    ),
-                    true => (0, Default::default()),
-                };
-                // What depends on a whole group counts after what depends on its first member.
-                let names = match ctx.quirks.has(Quirk::ColocationsByName) {
-                    false => Default::default(),
-                    true => (is_dependant_list && primary_is_group(colocation), pacemaker_sort_key(ctx, colocation)),
-                };
-                (std::cmp::Reverse(strength), priority_of(dependant), priority_of(primary), ranks, names)
-            });
+        if ctx.quirks.has(Quirk::ColocationsByName) {
+            sort_colocations_by_name(ctx, &colocations, &mut primary_edges, &mut dependant_edges);
+        } else {
+            for edges in primary_edges.iter_mut().chain(&mut dependant_edges) {
+                edges.sort_by_key(|edge| colocations[*edge].strength_sort_key(ctx));
+            }
         }
         Self {
             ctx,
@@ -208,6 +222,8 @@ impl<'w, 'a> Placer<'w, 'a> {
         self.place_units(connections.map(|resource| self.ctx.unit_of_resource[resource]).collect());
     }
 
+    /// Places these units, each after the units that it is colocated with.
+    ///
     /// Uses a stack of its own, so that a long chain of colocations cannot overflow the call stack.
     fn place_units(&mut self, mut units: Vec<UnitIdx>) {
         let ctx = self.ctx;
@@ -216,9 +232,9 @@ impl<'w, 'a> Placer<'w, 'a> {
             return;
         }
         units.sort_by_cached_key(|unit| {
-            let first_member = self.first_member_of_unit(*unit);
+            let first_member = self.ctx.first_member_of_unit(*unit);
             (
-                std::cmp::Reverse(first_member.map(|first_member| ctx.priority(first_member))),
+                Reverse(first_member.map(|first_member| ctx.priority(first_member))),
                 self.capacity_sort_key(*unit),
                 ctx.document_rank(*unit),
                 first_member,
@@ -231,81 +247,84 @@ impl<'w, 'a> Placer<'w, 'a> {
             while let Some(&current_unit) = stack.last() {
                 visited[current_unit] = true;
                 let prerequisite = self.next_prerequisite(current_unit, &visited);
-                match prerequisite {
-                    _ if self.placements[current_unit].is_some() => _ = stack.pop(),
-                    Some(primary) => stack.push(primary),
-                    None => {
-                        self.reservations.release(ctx, current_unit);
-                        let instances = match ctx.units[current_unit] {
-                            PlacementUnit::Primitive(resource) => vec![self.place_primitive(current_unit, resource)],
-                            PlacementUnit::Clone(clone) => self.place_clone(current_unit, clone),
-                        };
-                        self.placements[current_unit] = Some(instances);
-                        self.choose_roles(current_unit);
-                        stack.pop();
-                    }
+                if self.placements[current_unit].is_some() {
+                    stack.pop();
+                } else if let Some(prerequisite) = prerequisite {
+                    stack.push(prerequisite);
+                } else {
+                    self.place_unit(current_unit);
+                    stack.pop();
                 }
             }
         }
+    }
+
+    fn place_unit(&mut self, unit: UnitIdx) {
+        self.reservations.release(self.ctx, unit);
+        let instances = match self.ctx.units[unit] {
+            PlacementUnit::Primitive(resource) => vec![self.place_primitive(unit, resource)],
+            PlacementUnit::Clone(clone) => self.place_clone(unit, clone),
+        };
+        self.placements[unit] = Some(instances);
+        self.choose_roles(unit);
     }
 
     /// Finds a unit that must be placed before this one: a unit that it is colocated with, or another member of that
     /// unit's group.
     fn next_prerequisite(&mut self, unit: UnitIdx, visited: &IndexVec<UnitIdx, bool>) -> Option<UnitIdx> {
         let ctx = self.ctx;
-        let own_group = self.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
-        let unvisited_unit = |primary: UnitIdx| {
-            let group = match ctx.units[primary] {
-                PlacementUnit::Primitive(resource) => {
-                    ctx.resources[resource].group.filter(|group| own_group != Some(*group))
-                }
-                PlacementUnit::Clone(_) => None,
-            };
-            let Some(group) = group else { return (!visited[primary]).then_some(primary) };
+        let own_group = ctx.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
+        while let Some(&edge) = self.primary_edges[unit].get(self.resolved_edge_count[unit]) {
+            let prerequisite = self.first_unvisited_unit(self.colocations[edge].primary, own_group, visited);
+            if prerequisite.is_some() {
+                return prerequisite;
+            }
+            self.resolved_edge_count[unit] += 1;
+        }
+        None
+    }
+
+    /// The primary itself or, if it belongs to another group than its dependant, the first such member of that group.
+    fn first_unvisited_unit(
+        &self,
+        primary: UnitIdx,
+        dependant_group: Option<&ResourceId>,
+        visited: &IndexVec<UnitIdx, bool>,
+    ) -> Option<UnitIdx> {
+        let ctx = self.ctx;
+        if let PlacementUnit::Primitive(resource) = ctx.units[primary]
+            && let Some(group) = ctx.resources[resource].group
+            && dependant_group != Some(group)
+        {
             let members: Vec<UnitIdx> =
                 ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
             // While a group is being placed, nothing waits for it. Otherwise its last member would be placed first.
-            let is_being_placed = members.iter().any(|member| visited[*member] && self.placements[*member].is_none());
-            members.into_iter().find(|member| !visited[*member]).filter(|_| !is_being_placed)
-        };
-        let is_resolved = |edge: &&ColocationIdx| unvisited_unit(self.colocations[**edge].primary).is_none();
-        let resolved_count = self.resolved_edge_count[unit];
-        let resolved_count =
-            resolved_count + self.primary_edges[unit][resolved_count..].iter().take_while(is_resolved).count();
-        let prerequisite = self.primary_edges[unit]
-            .get(resolved_count)
-            .and_then(|edge| unvisited_unit(self.colocations[*edge].primary));
-        self.resolved_edge_count[unit] = resolved_count;
-        prerequisite
-    }
-
-    /// The resource that represents a unit: its first member.
-    pub fn first_member_of_unit(&self, unit: UnitIdx) -> Option<ResourceIdx> {
-        first_member_of_unit(self.ctx, unit)
+            if members.iter().any(|member| visited[*member] && self.placements[*member].is_none()) {
+                return None;
+            }
+            return members.into_iter().find(|member| !visited[*member]);
+        }
+        if visited[primary] { None } else { Some(primary) }
     }
 
     fn place_primitive(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
-        if let Some(instance) = self.pinned_placement(resource) {
-            if let Some(node) = instance.node {
-                self.account_instance(resource, node);
-            }
-            return instance;
-        }
-        let unplaced = |reason| PlacedInstance {
-            number: None,
-            node: None,
-            running_members: 0,
-            is_promoted: false,
-            reason,
-            is_pinned: false,
-            connection_node: None,
+        let instance = match self.pinned_placement(resource) {
+            Some(pinned) => pinned,
+            None => self.place_by_scores(unit, resource),
         };
+        if let Some(node) = instance.node {
+            self.account_instance(resource, node);
+        }
+        instance
+    }
+
+    fn place_by_scores(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
         let resource_info = &self.ctx.resources[resource];
         if let Some(reason) = &resource_info.stop_reason {
-            return unplaced(reason.clone());
+            return PlacedInstance::unplaced(None, reason.clone());
         }
         if self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::StopOnly {
-            return unplaced(Reason::MultipleActive);
+            return PlacedInstance::unplaced(None, Reason::MultipleActive);
         }
         let own_scores =
             self.scores_without_waived_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
@@ -319,89 +338,66 @@ impl<'w, 'a> Placer<'w, 'a> {
             scores = self.combined_scores(unit, retry_scores);
             chosen_node = self.choose_node(&scores, current_node);
         }
-        match chosen_node {
-            Some(node) => {
-                self.account_instance(resource, node);
-                let reason = self.placement_reason(resource, node);
-                PlacedInstance {
-                    number: None,
-                    node: Some(node),
-                    running_members: 1,
-                    is_promoted: false,
-                    reason,
-                    is_pinned: false,
-                    connection_node: None,
-                }
-            }
-            None => match self.pin_until_migration_retry(resource) {
-                Some(instance) => {
-                    instance.node.into_iter().for_each(|node| self.account_instance(resource, node));
-                    instance
-                }
-                None => unplaced(self.unplaced_reason(unit, resource)),
-            },
+        if let Some(node) = chosen_node {
+            return PlacedInstance::on_node(None, node, self.placement_reason(resource, node));
         }
+        self.pin_until_migration_retry(resource)
+            .unwrap_or_else(|| PlacedInstance::unplaced(None, self.unplaced_reason(unit, resource)))
     }
 
-    /// Adds the effects of colocations and of capacity to a unit's own scores.
-    ///
-    /// Order: mandatory colocations before advisory ones; within each, first the units that this one is colocated with,
-    /// then its dependants. Capacity comes last. With Pacemaker's scoring, strength does not matter, but the
-    /// later members of a group come before advisory colocations.
+    /// Adds the effects of colocations, and then of capacity, to a unit's own scores.
     pub fn combined_scores(&mut self, unit: UnitIdx, own_scores: NodeScores) -> NodeScores {
         let mut scores = own_scores;
-        let leads_group = match self.ctx.units[unit] {
-            PlacementUnit::Primitive(resource) if self.ctx.resources[resource].position_in_group == 0 => {
-                self.ctx.resources[resource].group.is_some_and(|group| self.ctx.members(group).len() > 1)
-            }
-            PlacementUnit::Primitive(_) | PlacementUnit::Clone(_) => false,
-        };
-        // Each round: the ties to primaries, then those to dependants.
-        let rounds: &[[ColocationFilter; 2]] = match self.ctx.quirks.has(Quirk::ColocationsByName) {
-            false => &[[ColocationFilter::Mandatory; 2], [ColocationFilter::Advisory; 2]],
-            true if leads_group => &[
-                [ColocationFilter::Mandatory, ColocationFilter::Implied],
-                [ColocationFilter::Advisory, ColocationFilter::Explicit],
-            ],
-            true => &[[ColocationFilter::All; 2]],
-        };
-        for &[primary_filter, dependant_filter] in rounds {
-            scores = self.add_primary_scores(unit, scores, primary_filter);
-            scores = self.add_dependant_scores(unit, scores, dependant_filter);
+        for pass in self.colocation_passes(unit) {
+            scores = self.add_primary_scores(unit, scores, pass.primaries);
+            scores = self.add_dependant_scores(unit, scores, pass.dependants);
         }
-        // A clone checks the room for each copy later (`choose_node_for_instance`).
         self.emptiest_node = None;
+        // A clone checks the capacity for each copy later, in `choose_node_for_instance`.
         if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {
-            let (deltas, emptiest_node) = self.capacity_bans(unit, &scores);
+            let CapacityBans { deltas, emptiest_node } = self.capacity_bans(unit, &scores);
             self.trace_deltas(unit, &deltas, &ScoreSource::Capacity);
-            self.record_capacity_shortage(unit, &scores, !self.has_allowed_node(&add_scores(&scores, &deltas)));
-            (scores, self.emptiest_node) = (add_scores(&scores, &deltas), emptiest_node);
+            let scores_with_bans = add_scores(&scores, &deltas);
+            self.record_capacity_shortage(unit, &scores, !self.has_allowed_node(&scores_with_bans));
+            scores = scores_with_bans;
+            self.emptiest_node = emptiest_node;
         }
         scores = self.protect_dependants(unit, scores);
         #[cfg(test)]
-        if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
+        if let Some(trace) = self.trace_of(unit) {
             trace.final_scores = scores.clone();
         }
         self.final_scores[unit].clone_from(&scores);
         scores
     }
 
+    /// The order in which the colocations of a unit apply: mandatory ones before advisory ones.
+    fn colocation_passes(&self, unit: UnitIdx) -> &'static [ColocationPass] {
+        if self.ctx.quirks.has(Quirk::ColocationsByName) {
+            return colocation_passes_by_kind(self.ctx, unit);
+        }
+        &[
+            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Mandatory },
+            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Advisory },
+        ]
+    }
+
     /// Adds the effect of the primaries of a unit (the units that it is colocated with), as far as they are placed.
     pub fn add_primary_scores(&mut self, unit: UnitIdx, scores: NodeScores, filter: ColocationFilter) -> NodeScores {
         let mut traced_deltas = Vec::new();
-        let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
+        let is_traced = self.is_traced(unit);
         let scores = self.apply_colocations(&self.primary_edges[unit], scores, filter, &mut |colocation, deltas| {
             if is_traced {
                 traced_deltas.push((colocation.name, deltas));
             }
         });
-        traced_deltas
-            .into_iter()
-            .for_each(|(name, deltas)| self.trace_deltas(unit, &deltas, &ScoreSource::Primary(name)));
+        for (name, deltas) in traced_deltas {
+            self.trace_deltas(unit, &deltas, &ScoreSource::Primary(name));
+        }
         scores
     }
 
-    /// Adds the effect of some ties to the scores of their dependant, and passes each addition to `sink`.
+    /// Adds the effect of these colocations to the scores of their dependant, and passes each addition to `sink`.
     fn apply_colocations(
         &self,
         edges: &[ColocationIdx],
@@ -409,32 +405,16 @@ impl<'w, 'a> Placer<'w, 'a> {
         filter: ColocationFilter,
         sink: &mut impl FnMut(&ColocationEdge<'a>, NodeScores),
     ) -> NodeScores {
-        for colocation in edges.iter().map(|edge| &self.colocations[*edge]) {
-            // Where a copy may not be promoted, Pacemaker rather places none, if it has the choice.
-            let concerns_promotion = colocation.dependant_role == Some(Role::Promoted);
-            let primary_is_clone = match self.ctx.units[colocation.primary] {
-                PlacementUnit::Clone(clone) => self.ctx.clones[clone].bundle.is_none(),
-                PlacementUnit::Primitive(_) => false,
-            };
-            let is_repelling = colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone);
-            let applies = !concerns_promotion
-                || (self.ctx.quirks.has(Quirk::PromotionColocations)
-                    && filter == ColocationFilter::All
-                    && is_repelling);
-            let applies = applies
-                && (colocation.score < Score::ZERO
-                    || colocation.score.is_infinite()
-                    || self.has_node_choice(colocation.dependant));
-            if !filter.matches(colocation) || !applies || self.placements[colocation.primary].is_none() {
+        for &edge in edges {
+            let colocation = &self.colocations[edge];
+            if !self.affects_dependant(colocation, filter) {
                 continue;
             }
-            for deltas in self.per_instance_deltas(colocation, &scores) {
+            let is_binding = colocation.is_mandatory() && colocation.dependant_role != Some(Role::Promoted);
+            for deltas in self.primary_deltas(colocation, &scores) {
                 let next_scores = add_scores(&scores, &deltas);
                 // An advisory colocation that would leave no node is dropped.
-                if (is_mandatory(colocation.score) && !concerns_promotion)
-                    || self.has_allowed_node(&next_scores)
-                    || !self.has_allowed_node(&scores)
-                {
+                if is_binding || self.has_allowed_node(&next_scores) || !self.has_allowed_node(&scores) {
                     sink(colocation, deltas);
                     scores = next_scores;
                 }
@@ -443,64 +423,79 @@ impl<'w, 'a> Placer<'w, 'a> {
         scores
     }
 
+    /// Whether a colocation counts for the node of its dependant in this pass.
+    fn affects_dependant(&self, colocation: &ColocationEdge<'_>, filter: ColocationFilter) -> bool {
+        if !filter.matches(colocation) || self.placements[colocation.primary].is_none() {
+            return false;
+        }
+        if colocation.dependant_role == Some(Role::Promoted) {
+            return self.ctx.quirks.has(Quirk::PromotionColocations)
+                && filter == ColocationFilter::All
+                && promotion_colocation_affects_placement(self.ctx, colocation);
+        }
+        colocation.score < Score::ZERO || colocation.score.is_infinite() || self.has_node_choice(colocation.dependant)
+    }
+
+    /// What a placed primary adds to its dependant's scores, in shares that are applied one after another.
+    fn primary_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
+        if self.ctx.quirks.has(Quirk::PerInstanceScores)
+            && let Some(deltas) = self.per_instance_deltas(colocation, scores)
+        {
+            return deltas;
+        }
+        vec![self.colocation_deltas(colocation)]
+    }
+
     /// What a placed primary adds to its dependant's score, per node.
-    pub fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
+    fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
         let satisfying_nodes = self.nodes_satisfying(colocation);
-        let primary_is_unplaced = !satisfying_nodes.contains(&true);
+        let if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
+        let if_unsatisfied = if colocation.score.is_infinite() {
+            Score::NEVER
+        } else if colocation.score > Score::ZERO && !satisfying_nodes.contains(&true) {
+            -colocation.score
+        } else {
+            Score::ZERO
+        };
         satisfying_nodes
             .into_iter()
-            .map(|is_satisfied| match (is_satisfied, primary_is_unplaced) {
-                (true, _) if colocation.score.is_infinite() => Score::ZERO,
-                (true, _) => colocation.score,
-                (false, _) if colocation.score.is_infinite() => Score::NEVER,
-                (false, true) if colocation.score > Score::ZERO => -colocation.score,
-                (false, _) => Score::ZERO,
-            })
+            .map(|is_satisfied| if is_satisfied { if_satisfied } else { if_unsatisfied })
             .collect()
     }
 
-    /// What a placed primary adds, in shares that count one after another.
+    /// What each copy of a cloned primary adds to its dependant's scores. None: the primary counts as a whole.
     ///
-    /// For Pacemaker, each copy of a clone counts for itself, in the order in which they were placed. A copy without a
-    /// node counts against every node. An interleaved clone heeds only one of them: the copy on its best node.
-    fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
-        let clone = match self.ctx.units[colocation.primary] {
-            PlacementUnit::Clone(clone)
-                if self.ctx.quirks.has(Quirk::PerInstanceScores) && !colocation.score.is_infinite() =>
-            {
-                &self.ctx.clones[clone]
-            }
-            PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => return vec![self.colocation_deltas(colocation)],
-        };
-        if colocation.primary_role.is_some() || colocation.node_label.is_some() {
-            return vec![self.colocation_deltas(colocation)];
+    /// The copies count in the order in which they were placed. A copy without a node counts against every node. For an
+    /// interleaved clone, only the copy on its best node counts.
+    pub fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Option<Vec<NodeScores>> {
+        let ctx = self.ctx;
+        let PlacementUnit::Clone(primary) = ctx.units[colocation.primary] else { return None };
+        if colocation.score.is_infinite() || colocation.primary_role.is_some() || colocation.node_label.is_some() {
+            return None;
         }
         let satisfying_nodes = self.nodes_satisfying(colocation);
-        let deltas_for_node = |primary_node: NodeIdx| -> NodeScores {
-            satisfying_nodes
-                .indexes()
-                .map(|node| if node == primary_node { colocation.score } else { Score::ZERO })
-                .collect()
-        };
-        let nodes: Vec<NodeIdx> =
-            self.clone_node_order[colocation.primary].iter().copied().filter(|node| satisfying_nodes[*node]).collect();
-        match self.ctx.units[colocation.dependant] {
-            PlacementUnit::Clone(dependant) if self.ctx.clones[dependant].spec.interleave => {
-                let best_node = nodes.into_iter().min_by(|a, b| self.compare_nodes(*a, *b, scores, None));
-                best_node.map(deltas_for_node).into_iter().collect()
-            }
-            PlacementUnit::Clone(_) | PlacementUnit::Primitive(_) => {
-                let unplaced_count =
-                    if colocation.score > Score::ZERO { clone.max_instances.saturating_sub(nodes.len()) } else { 0 };
-                let penalties =
-                    std::iter::repeat_n(NodeScores::filled(-colocation.score, satisfying_nodes.len()), unplaced_count);
-                nodes.into_iter().map(deltas_for_node).chain(penalties).collect()
-            }
+        let mut nodes = self.clone_node_order[colocation.primary].clone();
+        nodes.retain(|node| satisfying_nodes[*node]);
+        let mut unplaced_count = 0;
+        if matches!(ctx.units[colocation.dependant], PlacementUnit::Clone(clone) if ctx.clones[clone].spec.interleave) {
+            nodes = Vec::from_iter(nodes.into_iter().min_by(|a, b| self.compare_nodes(*a, *b, scores, None)));
+        } else if colocation.score > Score::ZERO {
+            unplaced_count = ctx.clones[primary].max_instances.saturating_sub(nodes.len());
         }
+        let mut shares = Vec::new();
+        for node in nodes {
+            let mut deltas = ctx.zero_scores();
+            deltas[node] = colocation.score;
+            shares.push(deltas);
+        }
+        for _ in 0..unplaced_count {
+            shares.push(NodeScores::filled(-colocation.score, ctx.nodes.len()));
+        }
+        Some(shares)
     }
 
-    /// The nodes that satisfy a tie: those where the primary runs or, if the tie names a label, all nodes with the same
-    /// value.
+    /// The nodes that satisfy a colocation: those where the primary runs or, if the colocation names a label, all nodes
+    /// with the same value.
     pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
         let primary_nodes =
             self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
@@ -514,73 +509,63 @@ impl<'w, 'a> Placer<'w, 'a> {
         primary_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
     }
 
-    /// What draws the promoted role to a node: the preferences of the dependants, without their dislikes.
+    /// What attracts the promoted role to each node: the positive preferences of the dependants.
     pub fn promotion_attraction(&self, unit: UnitIdx) -> NodeScores {
-        let mut sum = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
-        for colocation in self.dependant_edges[unit]
-            .iter()
-            .map(|edge| self.colocations[*edge])
-            .filter(|colocation| self.passes_preferences(colocation))
-        {
-            let mut preferences = NodeScores::filled(Score::ZERO, sum.len());
-            self.add_preferences(
-                true,
-                &colocation,
-                colocation_factor(colocation.score),
-                &mut preferences,
-                &mut ColocationWalk::new(unit),
-            );
-            sum.iter_mut().zip(preferences).for_each(|(sum, preference)| *sum += preference.max(Score::ZERO));
+        let mut attraction = self.ctx.zero_scores();
+        for &edge in &self.dependant_edges[unit] {
+            let colocation = &self.colocations[edge];
+            if !self.passes_preferences(colocation) {
+                continue;
+            }
+            let mut preferences = self.ctx.zero_scores();
+            let mut walk = ColocationWalk::new(unit);
+            self.add_preferences(PreferenceUse::Ranking, colocation, colocation.factor(), &mut preferences, &mut walk);
+            for (sum, preference) in attraction.iter_mut().zip(preferences) {
+                *sum += preference.max(Score::ZERO);
+            }
         }
-        sum
+        attraction
     }
 
     /// Adds the preferences of a unit's dependants.
-    fn add_dependant_scores(&mut self, unit: UnitIdx, mut scores: NodeScores, filter: ColocationFilter) -> NodeScores {
+    pub(super) fn add_dependant_scores(
+        &mut self,
+        unit: UnitIdx,
+        mut scores: NodeScores,
+        filter: ColocationFilter,
+    ) -> NodeScores {
+        // Only mandatory constraints decide which nodes may have a copy of a clone.
+        let usage = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
+            && !self.ctx.quirks.has(Quirk::PerInstanceScores)
+        {
+            PreferenceUse::Ranking
+        } else {
+            PreferenceUse::Placement
+        };
         let mut walk = ColocationWalk::new(unit);
-        let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
         for edge in self.dependant_edges[unit].clone() {
             let colocation = self.colocations[edge];
-            if !filter.matches(&colocation) || (colocation.score > Score::ZERO && !self.has_node_choice(unit)) {
+            if !filter.matches(&colocation)
+                || !self.passes_preferences(&colocation)
+                || (colocation.score > Score::ZERO && !self.has_node_choice(unit))
+            {
                 continue;
             }
-            let scores_before = if is_traced { scores.clone() } else { NodeScores::default() };
-            self.add_one_dependant(unit, &colocation, colocation_factor(colocation.score), &mut scores, &mut walk);
-            if !is_traced {
-                continue;
+            let traced_scores = if self.is_traced(unit) { Some(scores.clone()) } else { None };
+            self.add_preferences(usage, &colocation, colocation.factor(), &mut scores, &mut walk);
+            if let Some(before) = traced_scores {
+                let deltas = before.iter().zip(&scores).map(|(before, after)| score_delta(*before, *after)).collect();
+                self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
             }
-            let deltas: NodeScores = scores
-                .iter()
-                .zip(&scores_before)
-                .map(|(new_score, old_score)| score_delta(*old_score, *new_score))
-                .collect();
-            self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
         }
         scores
     }
 
-    /// Adds the scores of one dependant, scaled by the colocation, then those of the dependant's own dependants, scaled
-    /// by both colocations. Skips an addition that would leave no node.
-    fn add_one_dependant(
-        &self,
-        primary: UnitIdx,
-        colocation: &ColocationEdge<'_>,
-        factor: f64,
-        scores: &mut NodeScores,
-        walk: &mut ColocationWalk,
-    ) {
-        // The nodes of a clone's copies are chosen already, and this only orders them (`copies`).
-        let only_ranks = matches!(self.ctx.units[primary], PlacementUnit::Clone(_))
-            && !self.ctx.quirks.has(Quirk::PerInstanceScores);
-        if self.passes_preferences(colocation) {
-            self.add_preferences(only_ranks, colocation, factor, scores, walk);
-        }
-    }
-
-    /// Does the work of `wish`. Unless it only `orders` the nodes, an addition that would leave no node is dropped.
+    /// Adds the scores of one dependant, scaled by `factor`. Then adds those of the dependant's own dependants, scaled
+    /// by their colocations too.
     pub fn add_preferences(
         &self,
-        only_ranks: bool,
+        usage: PreferenceUse,
         colocation: &ColocationEdge<'_>,
         factor: f64,
         scores: &mut NodeScores,
@@ -590,66 +575,80 @@ impl<'w, 'a> Placer<'w, 'a> {
         if !colocation.has_influence || is_placed || !walk.try_enter(colocation.dependant) {
             return;
         }
-        let dependant_scores = self.dependant_base_scores(colocation.dependant);
-        let is_eligible = |node: &NodeIdx| !dependant_scores[*node].is_never() && self.ctx.nodes[*node].is_available();
-        let is_primitive = matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_));
-        let has_one_node = is_primitive && factor < 0.0 && dependant_scores.indexes().filter(is_eligible).count() == 1;
-        let mut next_scores = scores.clone();
-        for (node, score) in next_scores.iter_enumerated_mut() {
-            *score += self.scale_score(self.score_by_label(colocation, &dependant_scores, node), factor, has_one_node);
-        }
-        // A wish may move what has a good place elsewhere, and nothing else.
-        let has_good_node = |scores: &NodeScores| {
-            scores.indexes().any(|node| scores[node] >= Score::ZERO && self.ctx.nodes[node].is_available())
-        };
-        if only_ranks
-            || has_good_node(&next_scores)
-            || (!has_good_node(scores) && !self.ctx.quirks.has(Quirk::DependantPreferences))
+        let has_quirk = self.ctx.quirks.has(Quirk::DependantPreferences);
+        let next_scores = self.with_dependant_scores(colocation, factor, scores);
+        // Skip a preference that would make the score of every node negative.
+        if usage == PreferenceUse::Ranking
+            || self.has_non_negative_node(&next_scores)
+            || (!has_quirk && !self.has_non_negative_node(scores))
         {
             *scores = next_scores;
-            for edge in &self.dependant_edges[colocation.dependant] {
-                let next_colocation = self.colocations[*edge];
-                let inherited_factor = match self.ctx.quirks.has(Quirk::DependantPreferences) {
-                    // Of the colocations on the way, Pacemaker only heeds whether they attract.
-                    true if next_colocation.name.is_some() => factor.signum(),
-                    false | true => factor,
-                };
-                if self.passes_preferences(&next_colocation) {
-                    self.add_preferences(
-                        only_ranks,
-                        &next_colocation,
-                        inherited_factor * self::colocation_factor(next_colocation.score),
-                        scores,
-                        walk,
-                    );
+            for &edge in &self.dependant_edges[colocation.dependant] {
+                let next_colocation = &self.colocations[edge];
+                if self.passes_preferences(next_colocation) {
+                    // Of the colocations on the way, Pacemaker keeps only whether they attract.
+                    let inherited = if has_quirk && next_colocation.name.is_some() { factor.signum() } else { factor };
+                    self.add_preferences(usage, next_colocation, inherited * next_colocation.factor(), scores, walk);
                 }
             }
         }
         walk.leave();
     }
 
-    /// A dependant's score as it counts for its primary: scaled by the colocation. Even the smallest preference counts.
-    pub fn scale_score(&self, score: Score, factor: f64, has_one_node: bool) -> Score {
-        if factor < 0.0 && score < Score::ZERO && !has_one_node {
-            // The two units avoid each other. A node that the dependant dislikes does not become more attractive for the
-            // primary, unless the dependant has only one node to go to.
+    /// `scores` plus the scaled scores of the colocation's dependant.
+    fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
+        let dependant_scores = self.dependant_base_scores(colocation.dependant);
+        // If a dependant that avoids its primary has only one node, its bans push the primary to the other nodes.
+        let counts_bans = factor < 0.0
+            && matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_))
+            && self.count_unbanned_nodes(&dependant_scores) == 1;
+        let mut next_scores = scores.clone();
+        for (node, score) in next_scores.iter_enumerated_mut() {
+            let preference = self.score_by_label(colocation, &dependant_scores, node);
+            *score += if counts_bans {
+                self.multiply_score(preference, factor)
+            } else {
+                self.scale_preference(preference, factor)
+            };
+        }
+        next_scores
+    }
+
+    fn count_unbanned_nodes(&self, scores: &NodeScores) -> usize {
+        scores
+            .iter()
+            .zip(&self.ctx.nodes)
+            .filter(|(score, node_info)| !score.is_never() && node_info.is_available())
+            .count()
+    }
+
+    fn has_non_negative_node(&self, scores: &NodeScores) -> bool {
+        scores.iter().zip(&self.ctx.nodes).any(|(score, node_info)| *score >= Score::ZERO && node_info.is_available())
+    }
+
+    /// The score of one unit as it counts for a unit that it is colocated with.
+    pub fn scale_preference(&self, score: Score, factor: f64) -> Score {
+        // If the two avoid each other, a node that one dislikes does not become more attractive for the other.
+        if factor < 0.0 && score < Score::ZERO {
             return Score::ZERO;
         }
+        self.multiply_score(score, factor)
+    }
+
+    /// Rounds away from zero, so that even the smallest preference counts.
+    fn multiply_score(&self, score: Score, factor: f64) -> Score {
         if factor == 1.0 {
             return score;
         }
+        if self.ctx.quirks.has(Quirk::DependantPreferences) {
+            return round_scaled_score(score, factor);
+        }
         let product = factor * f64::from(score.value());
-        let away_from_zero = if product < 0.0 { product.floor() } else { product.ceil() };
-        let rounded = match self.ctx.quirks.has(Quirk::DependantPreferences) {
-            false => away_from_zero,
-            // Of the smallest preferences, Pacemaker only heeds whether the colocation attracts.
-            true if score != Score::ZERO && product.round() == 0.0 => factor.signum(),
-            true => product.round(),
-        };
+        let rounded = if product < 0.0 { product.floor() } else { product.ceil() };
         Score::new(rounded as i64)
     }
 
-    /// A dependant's score for a node. If the tie names a label, the best score of all nodes with the same value.
+    /// A dependant's score for a node. If the colocation names a label, the best score of the nodes with its value.
     pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores, node: NodeIdx) -> Score {
         let Some(label) = colocation.node_label else { return scores[node] };
         let label_value = self.ctx.label(node, label);
@@ -657,19 +656,16 @@ impl<'w, 'a> Placer<'w, 'a> {
         same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
     }
 
-    /// The scores of a dependant as its primary hears them. With Pacemaker's scoring, a dependant that waits for this
-    /// primary already heeds the primaries that were placed before.
+    /// The scores of a dependant as they count for its primary. For Pacemaker, they include the effect of the
+    /// dependant's other primaries that are placed already.
     fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
-        match (self.ctx.quirks.has(Quirk::DependantPreferences), self.resolved_edge_count[unit]) {
-            (false, _) | (true, 0) => own_scores,
-            (true, resolved_count) => Cow::Owned(self.apply_colocations(
-                &self.primary_edges[unit][..resolved_count],
-                own_scores.into_owned(),
-                ColocationFilter::All,
-                &mut |_, _| {},
-            )),
+        let resolved_count = self.resolved_edge_count[unit];
+        if resolved_count == 0 || !self.ctx.quirks.has(Quirk::DependantPreferences) {
+            return own_scores;
         }
+        let edges = &self.primary_edges[unit][..resolved_count];
+        Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
     }
 
     /// A unit's own scores. A stopped resource has no preferences: its scores are zero, except for Pacemaker.
@@ -679,7 +675,7 @@ impl<'w, 'a> Placer<'w, 'a> {
                 if self.ctx.resources[resource].stop_reason.is_some()
                     && !self.ctx.quirks.has(Quirk::DependantPreferences) =>
             {
-                Cow::Owned(NodeScores::filled(Score::ZERO, self.ctx.nodes.len()))
+                Cow::Owned(self.ctx.zero_scores())
             }
             PlacementUnit::Primitive(resource) => Cow::Borrowed(&self.base_scores[resource].scores),
             PlacementUnit::Clone(clone) => Cow::Owned(self.clone_base_scores(clone)),
@@ -689,45 +685,40 @@ impl<'w, 'a> Placer<'w, 'a> {
     /// Nodes on which a placed unit runs this resource, in this role if one is named.
     pub fn nodes_running(&self, unit: UnitIdx, resource: ResourceIdx, role: Option<Role>) -> IndexVec<NodeIdx, bool> {
         let mut runs_on_node = IndexVec::filled(false, self.ctx.nodes.len());
-        let position = match self.ctx.units[unit] {
-            PlacementUnit::Primitive(_) => 0,
-            PlacementUnit::Clone(clone) => {
-                self.ctx.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0)
-            }
-        };
+        let position = self.ctx.position_in_unit(resource);
         for instance in self.placements[unit].iter().flatten().filter(|instance| instance.running_members > position) {
             let has_role = match role {
                 None | Some(Role::Started) => true,
                 Some(Role::Promoted) => instance.is_promoted,
                 Some(Role::Unpromoted) => !instance.is_promoted,
             };
-            if let Some(node) = instance.node.filter(|_| has_role) {
+            if has_role && let Some(node) = instance.node {
                 runs_on_node[node] = true;
             }
         }
         runs_on_node
     }
 
+    /// The best node for a primitive. None: no node may run it.
     fn choose_node(&self, scores: &NodeScores, current_node: Option<NodeIdx>) -> Option<NodeIdx> {
-        let best_node = scores
-            .indexes()
-            .filter(|node| self.ctx.nodes[*node].is_available() && self.ctx.score_allows_placement(scores[*node]))
-            .min_by(|a, b| self.compare_nodes(*a, *b, scores, current_node))?;
-        if let Some(emptiest_node) =
-            self.emptiest_node.filter(|emptiest_node| scores[*emptiest_node] == scores[best_node])
+        let best_node = self.allowed_nodes(scores).min_by(|a, b| self.compare_nodes(*a, *b, scores, current_node))?;
+        let best_score = scores[best_node];
+        if let Some(emptiest_node) = self.emptiest_node
+            && scores[emptiest_node] == best_score
         {
             return Some(emptiest_node);
         }
-        match current_node {
-            Some(current_node) if scores[current_node] == scores[best_node] && scores[best_node] > Score::ZERO => {
-                Some(current_node)
-            }
-            Some(_) | None => Some(best_node),
+        if let Some(current_node) = current_node
+            && scores[current_node] == best_score
+            && best_score > Score::ZERO
+        {
+            return Some(current_node);
         }
+        Some(best_node)
     }
 
-    /// Compares two nodes; the better one comes first. Criteria: score, room (only with `Balanced`), fewest instances,
-    /// current node, name.
+    /// Compares two nodes; the better one comes first. Criteria: score, free capacity (only with `Balanced`), fewest
+    /// instances, current node, name. With `Minimal`, only the score and the name count.
     pub fn compare_nodes(
         &self,
         a: NodeIdx,
@@ -735,33 +726,32 @@ impl<'w, 'a> Placer<'w, 'a> {
         scores: &NodeScores,
         current_node: Option<NodeIdx>,
     ) -> Ordering {
-        let placement = self.ctx.spec.cluster.placement;
-        let by_capacity = || match placement {
+        if scores[a] != scores[b] {
+            return scores[b].cmp(&scores[a]);
+        }
+        let by_capacity = match self.ctx.spec.cluster.placement {
+            Placement::Minimal => return a.cmp(&b),
             Placement::Balanced => self.count_kinds_with_more_free(b, a).cmp(&self.count_kinds_with_more_free(a, b)),
-            Placement::Spread | Placement::Utilization | Placement::Minimal => Ordering::Equal,
+            Placement::Spread | Placement::Utilization => Ordering::Equal,
         };
-        let by_load = || match placement {
-            Placement::Minimal => Ordering::Equal,
-            Placement::Spread | Placement::Utilization | Placement::Balanced => {
-                self.instance_counts[a].cmp(&self.instance_counts[b])
-            }
-        };
-        // With `Minimal`, only the score and the name count.
-        let is_not_current = |node: NodeIdx| current_node != Some(node) && placement != Placement::Minimal;
-        scores[b]
-            .cmp(&scores[a])
-            .then_with(by_capacity)
-            .then_with(by_load)
-            .then_with(|| is_not_current(a).cmp(&is_not_current(b)))
-            .then_with(|| a.cmp(&b))
+        by_capacity
+            .then(self.instance_counts[a].cmp(&self.instance_counts[b]))
+            .then((current_node != Some(a)).cmp(&(current_node != Some(b))))
+            .then(a.cmp(&b))
+    }
+
+    /// The available nodes that these scores do not ban.
+    pub fn allowed_nodes(&self, scores: &NodeScores) -> impl Iterator<Item = NodeIdx> {
+        scores
+            .indexes()
+            .filter(|node| self.ctx.score_allows_placement(scores[*node]) && self.ctx.nodes[*node].is_available())
     }
 
     pub fn has_allowed_node(&self, scores: &NodeScores) -> bool {
-        scores
-            .iter_enumerated()
-            .any(|(node, score)| self.ctx.score_allows_placement(*score) && self.ctx.nodes[node].is_available())
+        self.allowed_nodes(scores).next().is_some()
     }
 
+    /// Adds an instance to the load and the used capacity of its node.
     pub fn account_instance(&mut self, resource: ResourceIdx, node: NodeIdx) {
         self.instance_counts[node] += 1;
         add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
@@ -773,7 +763,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
     }
 
-    /// Whether what attracts a unit counts. For Pacemaker it does not if a clone has a copy for each node.
+    /// Whether positive colocations count for a unit. For Pacemaker they do not if a clone has a copy for each node.
     fn has_node_choice(&self, unit: UnitIdx) -> bool {
         match self.ctx.units[unit] {
             PlacementUnit::Clone(clone) => {
@@ -791,10 +781,22 @@ impl<'w, 'a> Placer<'w, 'a> {
 
     /// Records for `explain` what was added to the scores of a unit.
     pub fn trace_deltas(&mut self, unit: UnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
-        if let Some(trace) = self.trace.as_mut().filter(|trace| trace.unit == unit) {
-            let deltas = deltas.iter_enumerated().filter(|(_, delta)| **delta != Score::ZERO);
-            trace.node_parts.extend(deltas.map(|(node, delta)| (node, *delta, source.clone())));
+        let Some(trace) = self.trace_of(unit) else { return };
+        for (node, &delta) in deltas.iter_enumerated() {
+            if delta != Score::ZERO {
+                trace.node_parts.push((node, delta, source.clone()));
+            }
         }
+    }
+
+    /// Whether `explain` asks about this unit.
+    pub fn is_traced(&self, unit: UnitIdx) -> bool {
+        self.trace.as_ref().is_some_and(|trace| trace.unit == unit)
+    }
+
+    /// The trace, if `explain` asks about this unit.
+    pub fn trace_of(&mut self, unit: UnitIdx) -> Option<&mut ScoreTrace<'a>> {
+        self.trace.as_mut().filter(|trace| trace.unit == unit)
     }
 }
 
@@ -813,8 +815,8 @@ pub enum ColocationFilter {
 impl ColocationFilter {
     fn matches(self, colocation: &ColocationEdge<'_>) -> bool {
         match self {
-            Self::Mandatory => is_mandatory(colocation.score),
-            Self::Advisory => !is_mandatory(colocation.score),
+            Self::Mandatory => colocation.is_mandatory(),
+            Self::Advisory => !colocation.is_mandatory(),
             Self::Implied => colocation.name.is_none(),
             Self::Explicit => colocation.name.is_some(),
             Self::All => true,
@@ -824,54 +826,113 @@ impl ColocationFilter {
 
 /// The addition that turns `before` into `after`.
 pub fn score_delta(before: Score, after: Score) -> Score {
-    match (before.is_never(), after.is_never()) {
-        (false, true) => Score::NEVER,
-        _ => Score::new(i64::from(after.value()) - i64::from(before.value())),
+    if after.is_never() && !before.is_never() {
+        return Score::NEVER;
     }
+    Score::new(i64::from(after.value()) - i64::from(before.value()))
 }
 
+/// The sum of two scores for each node.
 pub fn add_scores(a: &NodeScores, b: &NodeScores) -> NodeScores {
     a.iter().zip(b).map(|(a, b)| *a + *b).collect()
 }
 
-/// The share of a dependant's scores that counts for its primary, from -1 to 1.
-pub fn colocation_factor(score: Score) -> f64 {
-    f64::from(score.value()) / f64::from(Score::INFINITY.value())
+/// Sorts the colocations of each unit into the order in which Pacemaker applies them.
+pub fn sort_colocations_by_name(
+    ctx: &PlanContext<'_>,
+    colocations: &IndexVec<ColocationIdx, ColocationEdge<'_>>,
+    primary_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    dependant_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
+) {
+    for edges in primary_edges {
+        edges.sort_by_key(|edge| {
+            let colocation = &colocations[*edge];
+            (colocation.priority_sort_key(ctx), name_sort_key(ctx, colocation))
+        });
+    }
+    for edges in dependant_edges {
+        edges.sort_by_key(|edge| {
+            let colocation = &colocations[*edge];
+            // What depends on a whole group counts after what depends on its first member.
+            let names @ [_, (primary_kind, _)] = name_sort_key(ctx, colocation);
+            (colocation.priority_sort_key(ctx), primary_kind == ResourceKind::Group, names)
+        });
+    }
 }
 
-/// The resource that represents a unit: its first member.
-fn first_member_of_unit(ctx: &PlanContext<'_>, unit: UnitIdx) -> Option<ResourceIdx> {
+/// The kinds of resources, in the order in which Pacemaker applies their colocations.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ResourceKind {
+    PromotableClone,
+    Clone,
+    Group,
+    Primitive,
+}
+
+/// The kind and the name of the dependant, then those of the primary.
+fn name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
+    let names = match edge.name.and_then(|name| ctx.spec.colocations.get(name)) {
+        Some(colocation) => [&colocation.resource.resource, &colocation.with.resource],
+        None => [unit_name(ctx, edge.dependant), unit_name(ctx, edge.primary)],
+    };
+    names.map(|name| (resource_kind(ctx.spec, name), name.as_str()))
+}
+
+fn unit_name<'a>(ctx: &PlanContext<'a>, unit: UnitIdx) -> &'a ResourceId {
     match ctx.units[unit] {
-        PlacementUnit::Primitive(resource) => Some(resource),
-        PlacementUnit::Clone(clone) => ctx.clones[clone].members.first().copied(),
+        PlacementUnit::Clone(clone) => ctx.clones[clone].id,
+        PlacementUnit::Primitive(resource) => ctx.resources[resource].id,
     }
 }
 
-/// The ends of a colocation as the spec names them: the dependant and the primary. None: a group or a container
-/// implies the tie.
-fn colocation_ends<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> Option<(&'a ResourceId, &'a ResourceId)> {
-    let colocation = ctx.spec.colocations.get(edge.name?)?;
-    Some((&colocation.resource.resource, &colocation.with.resource))
-}
-
-/// Orders the ends of a tie as Pacemaker does: promotable clones, other clones, groups, single resources, each by name.
-fn pacemaker_sort_key<'a>(ctx: &PlanContext<'a>, colocation: &ColocationEdge<'_>) -> [(u8, &'a str); 2] {
-    let sort_key_of = |id: &'a ResourceId| match ctx.spec.clones.get(id) {
-        Some(clone) if clone.promotable.is_some() => (0, id.as_str()),
-        Some(_) => (1, id.as_str()),
-        None if ctx.spec.groups.contains_key(id) => (2, id.as_str()),
-        None => (3, id.as_str()),
-    };
-    let sort_key_of_unit = |unit: UnitIdx| match ctx.units[unit] {
-        PlacementUnit::Clone(clone) => sort_key_of(ctx.clones[clone].id),
-        PlacementUnit::Primitive(resource) => sort_key_of(ctx.resources[resource].id),
-    };
-    match colocation_ends(ctx, colocation) {
-        Some((dependant, primary)) => [dependant, primary].map(sort_key_of),
-        None => [colocation.dependant, colocation.primary].map(sort_key_of_unit),
+fn resource_kind(spec: &Spec, name: &ResourceId) -> ResourceKind {
+    match spec.clones.get(name) {
+        Some(clone) if clone.promotable.is_some() => ResourceKind::PromotableClone,
+        Some(_) => ResourceKind::Clone,
+        None if spec.groups.contains_key(name) => ResourceKind::Group,
+        None => ResourceKind::Primitive,
     }
 }
 
-pub fn is_mandatory(score: Score) -> bool {
-    score.is_infinite() || score.is_never()
+/// Rounds a scaled score. Of a score too small to survive that, Pacemaker keeps only whether the colocation attracts.
+pub fn round_scaled_score(score: Score, factor: f64) -> Score {
+    let rounded = (factor * f64::from(score.value())).round();
+    if score != Score::ZERO && rounded == 0.0 { Score::new(factor.signum() as i64) } else { Score::new(rounded as i64) }
+}
+
+/// One pass over the colocations of a unit: first those with its primaries, then those with its dependants.
+pub struct ColocationPass {
+    pub primaries: ColocationFilter,
+    pub dependants: ColocationFilter,
+}
+
+/// For Pacemaker, strength does not matter, but the later members of a group come before advisory colocations.
+pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'static [ColocationPass] {
+    if let PlacementUnit::Primitive(resource) = ctx.units[unit]
+        && ctx.resources[resource].position_in_group == 0
+        && ctx.resources[resource].group.is_some_and(|group| ctx.members(group).len() > 1)
+    {
+        return &[
+            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Implied },
+            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Explicit },
+        ];
+    }
+    &[ColocationPass { primaries: ColocationFilter::All, dependants: ColocationFilter::All }]
+}
+
+/// Whether Pacemaker lets a colocation of the promoted role decide where the copies run. It avoids nodes where a copy
+/// could not be promoted, if it has the choice.
+pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation: &ColocationEdge<'_>) -> bool {
+    let primary_is_clone =
+        matches!(ctx.units[colocation.primary], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
+    colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone)
+}
+
+/// What the preferences of dependants are used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PreferenceUse {
+    /// They only sort nodes that are chosen already, so all of them count.
+    Ranking,
+    /// They decide whether the primary has a node, so one that would leave no node is skipped.
+    Placement,
 }

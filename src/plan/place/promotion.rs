@@ -1,6 +1,6 @@
 //! Chooses which copies of a promotable clone are promoted.
 //!
-//! Input: a [`Placer`] in which the clone is placed. Output: `promoted` of its copies.
+//! Input: a [`Placer`] in which the clone is placed. Output: [`PlacedInstance::is_promoted`] of its copies.
 //!
 //! As in Pacemaker Explained, "Determining Which Instance is Promoted": the promotion score (the node attribute
 //! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A copy with a
@@ -10,69 +10,57 @@
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::colocations::ColocationEdge;
-use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
-use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, add_scores, colocation_factor, score_delta};
+use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, PreferenceUse, add_scores, score_delta};
 use crate::place::score::{PromotionBan, ScoreSource};
-use hafen_model::{BundlePart, NodeId, QuorumLoss, Role, Score, ScoresOf, Strength, TargetRole};
+use hafen_model::{
+    BundlePart, Location, NodeDefinition, NodeId, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole,
+};
 use hafen_state::{OverrideKind, Phase};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+/// A copy that may be promoted. The better candidate sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct PromotionCandidate {
+    score: Reverse<Score>,
+    is_promoted_now: Reverse<bool>,
+    number: u32,
+    /// The position of the copy among the placed ones.
+    position: usize,
+}
+
 impl<'a> Placer<'_, 'a> {
+    /// Promotes the best copies of a placed unit, if it is a promotable clone.
     pub fn choose_roles(&mut self, unit: UnitIdx) {
         let PlacementUnit::Clone(clone) = self.ctx.units[unit] else { return };
         let Some(promotable) = self.ctx.clones[clone].spec.promotable else { return };
         let Some(mut instances) = self.placements[unit].take() else { return };
-        // The clone's scores per node, with those of the units colocated with it.
-        let trace = self.trace.take();
-        let own_scores = self.clone_base_scores(clone);
-        let node_scores = match self.ctx.quirks.has(Quirk::PromotionColocations) {
-            false => self.combined_scores(unit, own_scores),
-            // What the clone itself is colocated with has chosen the nodes of its copies, and no more.
-            true => add_scores(&own_scores, &self.promotion_attraction(unit)),
-        };
-        self.trace = trace;
-        let is_bundle = self.ctx.clones[clone].bundle.is_some();
-        let is_traced = self.trace.as_ref().is_some_and(|trace| trace.unit == unit);
-        let mut ranked: Vec<(Score, bool, u32, usize)> = Vec::new();
+        let node_scores = self.promotion_node_scores(unit, clone);
+        let mut candidates = Vec::new();
         for (position, instance) in instances.iter().enumerate() {
-            let (Some(node), false) = (instance.node, instance.is_pinned) else { continue };
-            let is_promoted_now = is_currently_promoted(self.ctx, clone, instance);
-            let (mut score, mut eligibility) = (Score::ZERO, Score::ZERO);
-            let mut traced_parts = Vec::new();
-            self.visit_promotion_parts(unit, clone, instance, node, &mut |delta, source| {
-                score += delta;
-                let affects_eligibility = match &source {
-                    ScoreSource::PromotionScore(_) | ScoreSource::HasData | ScoreSource::PromotionBanned(_) => true,
-                    ScoreSource::Location(_) => delta >= Score::ZERO || !self.ctx.score_allows_placement(delta),
-                    ScoreSource::Primary(_) => delta.is_never() || self.ctx.quirks.has(Quirk::PromotionColocations),
-                    // The wishes of others, and whatever else ranks the copies.
-                    _ => false,
-                };
-                eligibility += if affects_eligibility { delta } else { Score::ZERO };
-                if is_traced {
-                    traced_parts.push((delta, source));
-                }
+            let Some(node) = instance.node else { continue };
+            if instance.is_pinned {
+                continue;
+            }
+            let Some(mut score) = self.promotion_score(unit, clone, instance, node) else { continue };
+            // In a bundle the score of the node does not count, because nothing is known of the nodes inside containers.
+            if self.ctx.clones[clone].bundle.is_none() {
+                score += node_scores[node];
+            }
+            candidates.push(PromotionCandidate {
+                score: Reverse(score),
+                is_promoted_now: Reverse(is_currently_promoted(self.ctx, clone, instance)),
+                number: instance.number.unwrap_or(0),
+                position,
             });
-            if let Some(trace) = self.trace.as_mut().filter(|_| is_traced) {
-                trace.promotion_parts.push((instance.number, traced_parts));
-            }
-            if eligibility >= Score::ZERO {
-                // Only the agent and the limits decide whether a copy may be promoted. For the ranking, the wishes of
-                // others and the score of its node are added. In a bundle the latter is not: nothing else is known of the
-                // nodes inside its containers.
-                let score = if is_bundle { score } else { score + node_scores[node] };
-                ranked.push((score, is_promoted_now, instance.number.unwrap_or(0), position));
-            }
         }
-        ranked.sort_by_key(|(score, is_promoted_now, number, _)| {
-            (std::cmp::Reverse(*score), std::cmp::Reverse(*is_promoted_now), *number)
-        });
+        candidates.sort();
         let mut promoted_count = instances.iter().filter(|instance| instance.is_promoted).count();
-        for (_, _, _, position) in ranked {
-            let promoted_on_node = instances
-                .iter()
-                .filter(|instance| instance.is_promoted && instance.node == instances[position].node)
-                .count();
+        for PromotionCandidate { position, .. } in candidates {
+            let node = instances[position].node;
+            let promoted_on_node =
+                instances.iter().filter(|instance| instance.is_promoted && instance.node == node).count();
             if promoted_count < promotable.max as usize && promoted_on_node < promotable.per_node as usize {
                 instances[position].is_promoted = true;
                 promoted_count += 1;
@@ -81,26 +69,74 @@ impl<'a> Placer<'_, 'a> {
         self.placements[unit] = Some(instances);
     }
 
+    /// The scores of a clone's nodes, with those of colocated units. They rank the copies that may be promoted.
+    fn promotion_node_scores(&mut self, unit: UnitIdx, clone: CloneIdx) -> NodeScores {
+        let own_scores = self.clone_base_scores(clone);
+        if self.ctx.quirks.has(Quirk::PromotionColocations) {
+            // For Pacemaker, the clone's own primaries decide only where the copies run.
+            return add_scores(&own_scores, &self.promotion_attraction(unit));
+        }
+        // The trace has these parts already, from the placement of the copies.
+        let trace = self.trace.take();
+        let scores = self.combined_scores(unit, own_scores);
+        self.trace = trace;
+        scores
+    }
+
+    /// The promotion score of a copy. None: it may not be promoted.
+    fn promotion_score(
+        &mut self,
+        unit: UnitIdx,
+        clone: CloneIdx,
+        instance: &PlacedInstance,
+        node: NodeIdx,
+    ) -> Option<Score> {
+        let is_traced = self.is_traced(unit);
+        let mut score = Score::ZERO;
+        let mut eligibility = Score::ZERO;
+        let mut traced_parts = Vec::new();
+        self.visit_promotion_parts(unit, clone, instance, node, &mut |delta, source| {
+            score += delta;
+            if affects_eligibility(self.ctx, delta, &source) {
+                eligibility += delta;
+            }
+            if is_traced {
+                traced_parts.push((delta, source));
+            }
+        });
+        if let Some(trace) = self.trace_of(unit) {
+            trace.promotion_parts.push((instance.number, traced_parts));
+        }
+        (eligibility >= Score::ZERO).then_some(score)
+    }
+
     /// The sum of the members' promotion attributes on a node; None: no member has one.
     pub fn promotion_attribute(&self, clone: CloneIdx, node: NodeIdx, number: Option<u32>) -> Option<Score> {
-        let scores = self.ctx.clones[clone].members.iter().filter_map(|member| {
-            if self.ctx.spec.files.decides_roles(self.ctx.resources[*member].id) {
-                return self.ctx.builtin_promotion_score(*member, node);
-            }
-            let attribute = format!("master-{}", self.ctx.resources[*member].id);
-            let clone_info = &self.ctx.clones[clone];
-            let is_scored_by_host = clone_info.bundle.is_some_and(|(_, bundle)| bundle.scores == ScoresOf::Host);
-            let own_number = number.filter(|_| clone_info.spec.globally_unique && !is_scored_by_host);
-            let attribute = own_number.map_or_else(|| attribute.clone(), |number| format!("{attribute}:{number}"));
-            // The promotion score of a copy inside a container moves with the container, so it may be stored on another
-            // node.
-            let is_in_container = clone_info.bundle.is_some() && own_number.is_some();
-            let value_on_any_node =
-                || self.ctx.nodes.indexes().find_map(|other_node| self.ctx.label(other_node, &attribute));
-            let value = self.ctx.label(node, &attribute).or_else(|| value_on_any_node().filter(|_| is_in_container))?;
-            Score::parse(value)
-        });
-        scores.reduce(|a, b| a + b)
+        let members = self.ctx.clones[clone].members.iter();
+        members.filter_map(|member| self.member_promotion_attribute(clone, *member, node, number)).reduce(|a, b| a + b)
+    }
+
+    fn member_promotion_attribute(
+        &self,
+        clone: CloneIdx,
+        member: ResourceIdx,
+        node: NodeIdx,
+        number: Option<u32>,
+    ) -> Option<Score> {
+        let ctx = self.ctx;
+        if ctx.spec.files.decides_roles(ctx.resources[member].id) {
+            return ctx.builtin_promotion_score(member, node);
+        }
+        let clone_info = &ctx.clones[clone];
+        let is_scored_by_host = clone_info.bundle.is_some_and(|(_, bundle)| bundle.scores == ScoresOf::Host);
+        let own_number = if clone_info.spec.globally_unique && !is_scored_by_host { number } else { None };
+        let attribute = promotion_attribute_name(ctx.resources[member].id, own_number);
+        let mut value = ctx.label(node, &attribute);
+        // The promotion score of a copy inside a container moves with the container, so it may be stored on another node.
+        if value.is_none() && clone_info.bundle.is_some() && own_number.is_some() {
+            value = ctx.nodes.indexes().find_map(|other_node| ctx.label(other_node, &attribute));
+        }
+        Score::parse(value?)
     }
 
     /// Passes every part of a copy's promotion score to the sink.
@@ -125,37 +161,41 @@ impl<'a> Placer<'_, 'a> {
             Some(score) => sink(score, ScoreSource::PromotionScore(Some(self.promotion_attribute_names(clone)))),
             None => sink(Score::new(-1), ScoreSource::PromotionScore(None)),
         }
-        for member in &self.ctx.clones[clone].members {
-            for (name, location) in &self.ctx.resources[*member].locations {
+        for &member in &self.ctx.clones[clone].members {
+            for (name, location) in &self.ctx.resources[member].locations {
                 let Some(document) = self.ctx.nodes[node].document else { continue };
                 if location.role != Some(Role::Promoted) {
                     continue;
                 }
-                // A resource in a container runs on the node inside that container, of which only the name is known.
-                let inner_node = self.ctx.clones[clone].bundle.map(|(name, bundle)| {
-                    NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, instance.number.unwrap_or(0)))
-                });
-                let is_selected = match &inner_node {
-                    Some(inner_node) => {
-                        let uname_label = |name: &str| (name == "#uname").then_some(inner_node.as_str());
-                        location.nodes.matches(inner_node, &BTreeMap::new(), &uname_label, self.ctx.now_secs())
-                    }
-                    None => self.ctx.location_selects(location, node, &document.labels),
-                };
-                if is_selected {
-                    // If the agent sets no scores, this constraint says that the copy is fit.
-                    let eligibility_bonus =
-                        Score::new(i64::from(attribute_score.is_none() && location.strength == Strength::Required));
-                    sink(
-                        eligibility_bonus + location.score(|name| self.ctx.label(node, name)),
-                        ScoreSource::Location(name),
-                    );
-                } else if location.strength == Strength::Required {
+                let is_required = location.strength == Strength::Required;
+                if self.location_selects_instance(location, clone, instance, node, document) {
+                    // Without a score from the agent the copy has -1. A required location makes up for that.
+                    let bonus = Score::new(i64::from(attribute_score.is_none() && is_required));
+                    sink(bonus + location.score(|name| self.ctx.label(node, name)), ScoreSource::Location(name));
+                } else if is_required {
                     sink(Score::NEVER, ScoreSource::Location(name));
                 }
             }
         }
         self.visit_promotion_colocations(unit, node, attribute_score.is_some(), sink);
+    }
+
+    /// Whether a location constraint selects the node of a copy. In a bundle that is the node inside the container, of
+    /// which only the name is known.
+    fn location_selects_instance(
+        &self,
+        location: &Location,
+        clone: CloneIdx,
+        instance: &PlacedInstance,
+        node: NodeIdx,
+        document: &NodeDefinition,
+    ) -> bool {
+        let Some((name, bundle)) = self.ctx.clones[clone].bundle else {
+            return self.ctx.location_selects(location, node, &document.labels);
+        };
+        let inner_node = NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, instance.number.unwrap_or(0)));
+        let label_of = |name: &str| (name == "#uname").then_some(inner_node.as_str());
+        location.nodes.matches(&inner_node, &BTreeMap::new(), &label_of, self.ctx.now_secs())
     }
 
     /// Why a copy must not be promoted, whatever the scores say.
@@ -202,21 +242,20 @@ impl<'a> Placer<'_, 'a> {
             OverrideKind::Move { to: target_node } => ctx.node_indexes.get(target_node).copied(),
             _ => None,
         });
-        let Some(target_node) =
-            move_target.filter(|target_node| *target_node != node && ctx.nodes[*target_node].is_available())
-        else {
+        let Some(target_node) = move_target else { return false };
+        if target_node == node || !ctx.nodes[target_node].is_available() {
             return false;
-        };
-        let is_starting = |live_claim: &LiveClaim<'_>| {
+        }
+        let is_starting = first_member.claims.iter().any(|live_claim| {
             live_claim.node == target_node && live_claim.claim.phase == Phase::Starting && !live_claim.is_ending()
-        };
-        first_member.claims.iter().any(is_starting)
-            && !first_member.claims.iter().any(|live_claim| live_claim.claim.may_be_promoted())
+        });
+        is_starting && !first_member.claims.iter().any(|live_claim| live_claim.claim.may_be_promoted())
     }
 
     fn promotion_attribute_names(&self, clone: CloneIdx) -> String {
         let members = self.ctx.clones[clone].members.iter();
-        let names: Vec<String> = members.map(|member| format!("master-{}", self.ctx.resources[*member].id)).collect();
+        let names: Vec<String> =
+            members.map(|member| promotion_attribute_name(self.ctx.resources[*member].id, None)).collect();
         names.join(" + ")
     }
 
@@ -228,36 +267,39 @@ impl<'a> Placer<'_, 'a> {
         has_agent_score: bool,
         sink: &mut impl FnMut(Score, ScoreSource<'a>),
     ) {
-        for colocation in self.primary_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
-            if colocation.dependant_role == Some(Role::Promoted) && self.placements[colocation.primary].is_some() {
-                let is_satisfied = self.nodes_satisfying(&colocation)[node];
-                let delta = match is_satisfied {
-                    _ if self.ctx.quirks.has(Quirk::PromotionColocations) && colocation.score > Score::ZERO => {
-                        self.pacemaker_attraction(&colocation, node, is_satisfied, has_agent_score)
-                    }
-                    true if colocation.score.is_infinite() => continue,
-                    true => colocation.score,
-                    false if colocation.score.is_infinite() => Score::NEVER,
-                    false => continue,
-                };
-                sink(delta, ScoreSource::Primary(colocation.name));
+        for &edge in &self.primary_edges[unit] {
+            let colocation = &self.colocations[edge];
+            if colocation.dependant_role != Some(Role::Promoted) || self.placements[colocation.primary].is_none() {
+                continue;
+            }
+            let is_satisfied = self.nodes_satisfying(colocation)[node];
+            let source = ScoreSource::Primary(colocation.name);
+            if self.ctx.quirks.has(Quirk::PromotionColocations) && colocation.score > Score::ZERO {
+                sink(self.attraction_to_primary(colocation, node, is_satisfied, has_agent_score), source);
+            } else if is_satisfied && !colocation.score.is_infinite() {
+                sink(colocation.score, source);
+            } else if !is_satisfied && colocation.score.is_infinite() {
+                sink(Score::NEVER, source);
             }
         }
-        let mut preferences = NodeScores::filled(Score::ZERO, self.ctx.nodes.len());
-        for colocation in self.dependant_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
-            if colocation.primary_role == Some(Role::Promoted) {
-                let previous_score = preferences[node];
-                self.add_preferences(
-                    false,
-                    &colocation,
-                    colocation_factor(colocation.score),
-                    &mut preferences,
-                    &mut ColocationWalk::new(unit),
-                );
-                let delta = score_delta(previous_score, preferences[node]);
-                if delta != Score::ZERO {
-                    sink(delta, ScoreSource::Dependant(colocation.name));
-                }
+        let mut preferences = self.ctx.zero_scores();
+        for &edge in &self.dependant_edges[unit] {
+            let colocation = &self.colocations[edge];
+            if colocation.primary_role != Some(Role::Promoted) {
+                continue;
+            }
+            let previous_score = preferences[node];
+            let mut walk = ColocationWalk::new(unit);
+            self.add_preferences(
+                PreferenceUse::Placement,
+                colocation,
+                colocation.factor(),
+                &mut preferences,
+                &mut walk,
+            );
+            let delta = score_delta(previous_score, preferences[node]);
+            if delta != Score::ZERO {
+                sink(delta, ScoreSource::Dependant(colocation.name));
             }
         }
     }
@@ -267,9 +309,9 @@ impl Placer<'_, '_> {
     /// What a colocation of the promoted role adds for Pacemaker if it attracts.
     ///
     /// Where the primary runs counts only if the colocation is mandatory, or if there are fewer copies than nodes.
-    /// Otherwise it counts how well the node suits the primary. `set`: the agent gave the copy a promotion score. Without
-    /// one, Pacemaker promotes the copy all the same; only an outline shows that.
-    fn pacemaker_attraction(
+    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave no
+    /// score; only a preview does the same.
+    pub fn attraction_to_primary(
         &self,
         colocation: &ColocationEdge<'_>,
         node: NodeIdx,
@@ -279,12 +321,10 @@ impl Placer<'_, '_> {
         let primary_is_clone = matches!(self.ctx.units[colocation.primary], PlacementUnit::Clone(_));
         let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::NothingIsUnknown);
         if colocation.score.is_infinite() {
-            let may_promote = may_promote && !primary_is_clone;
-            return match is_satisfied {
-                true if may_promote => Score::INFINITY,
-                true => Score::ZERO,
-                false => Score::NEVER,
-            };
+            if !is_satisfied {
+                return Score::NEVER;
+            }
+            return if may_promote && !primary_is_clone { Score::INFINITY } else { Score::ZERO };
         }
         let has_spare_nodes = match self.ctx.units[colocation.dependant] {
             PlacementUnit::Clone(clone) => self.has_spare_nodes(clone),
@@ -294,7 +334,7 @@ impl Placer<'_, '_> {
         if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
     }
 
-    /// How well a node suits the primary of a tie, scaled by the tie. Later members of a group count in full.
+    /// How well a node suits the primary, scaled by the colocation. Later members of a group count in full.
     fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
         let ctx = self.ctx;
         let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {
@@ -302,11 +342,11 @@ impl Placer<'_, '_> {
             (PlacementUnit::Primitive(_) | PlacementUnit::Clone(_), _) => vec![colocation.primary_resource],
         };
         let mut sum = Score::ZERO;
-        for (member, scale) in
-            members.into_iter().zip(std::iter::once(colocation_factor(colocation.score)).chain(std::iter::repeat(1.0)))
-        {
-            let scores = &self.final_scores[ctx.unit_of_resource[member]];
-            sum += scores.get(node).map_or(Score::ZERO, |score| self.scale_score(*score, scale, false));
+        for (position, member) in members.into_iter().enumerate() {
+            let factor = if position == 0 { colocation.factor() } else { 1.0 };
+            if let Some(&score) = self.final_scores[ctx.unit_of_resource[member]].get(node) {
+                sum += self.scale_preference(score, factor);
+            }
         }
         sum
     }
@@ -314,13 +354,10 @@ impl Placer<'_, '_> {
 
 /// Whether a copy is promoted on its node. For Pacemaker, a copy that moves counts too.
 fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &PlacedInstance) -> bool {
-    let node_counts = |node: NodeIdx| Some(node) == instance.node || ctx.quirks.has(Quirk::PromotionColocations);
-    ctx.clones[clone].members.iter().any(|member| {
-        ctx.resources[*member].claims.iter().any(|live_claim| {
-            live_claim.key.instance.number == instance.number
-                && node_counts(live_claim.node)
-                && live_claim.claim.role == Role::Promoted
-        })
+    let any_node_counts = ctx.quirks.has(Quirk::PromotionColocations);
+    let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, instance.number));
+    claims.any(|live_claim| {
+        live_claim.claim.role == Role::Promoted && (any_node_counts || Some(live_claim.node) == instance.node)
     })
 }
 
@@ -329,4 +366,23 @@ fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node:
     records.any(|(record_node, record)| {
         *record_node == node && record.demoted && ctx.is_failure_remembered(resource, record)
     })
+}
+
+/// Whether a part of a promotion score decides if the copy may be promoted. The other parts only rank the copies.
+fn affects_eligibility(ctx: &PlanContext<'_>, delta: Score, source: &ScoreSource<'_>) -> bool {
+    match source {
+        ScoreSource::PromotionScore(_) | ScoreSource::HasData | ScoreSource::PromotionBanned(_) => true,
+        ScoreSource::Location(_) => delta >= Score::ZERO || !ctx.score_allows_placement(delta),
+        ScoreSource::Primary(_) => delta.is_never() || ctx.quirks.has(Quirk::PromotionColocations),
+        _ => false,
+    }
+}
+
+/// The node attribute in which an agent stores the promotion score of a resource. Each copy of a globally unique clone
+/// has its own, with its `number`.
+pub fn promotion_attribute_name(resource: &ResourceId, number: Option<u32>) -> String {
+    match number {
+        Some(number) => format!("master-{resource}:{number}"),
+        None => format!("master-{resource}"),
+    }
 }

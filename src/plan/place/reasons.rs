@@ -1,40 +1,29 @@
 //! Gives one [`Reason`] why an instance is assigned to a node, leaves a node, or runs nowhere.
 //!
-//! Input: a [`Placer`] at work. Output: the strongest reason; free text where no variant fits.
+//! Input: a [`Placer`] during a placement. Output: the strongest reason; free text where no variant fits.
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 
+use crate::explain::describe_source;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
-use crate::place::context::PlanContext;
+use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::UnavailableReason;
 use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::Reason;
 use hafen_model::compat::PartnerState;
+use hafen_state::{Override, OverrideKind};
 
 impl Placer<'_, '_> {
     /// Why an instance is assigned to this node.
     pub fn placement_reason(&self, resource: ResourceIdx, node: NodeIdx) -> Reason {
         let resource_info = &self.ctx.resources[resource];
-        let move_override = resource_info.overrides.iter().find(
-            |override_entry| matches!(&override_entry.kind, hafen_state::OverrideKind::Move { to: target } if self.ctx.node_indexes.get(target) == Some(&node)),
-        );
-        match (move_override, resource_info.claims.first()) {
-            (Some(override_entry), _) => {
-                Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
+        for override_entry in &resource_info.overrides {
+            if matches!(&override_entry.kind, OverrideKind::Move { to } if to == self.ctx.nodes[node].id) {
+                return override_reason(override_entry);
             }
-            (None, Some(live_claim)) if live_claim.node == node && live_claim.claim.failure.is_some() => {
-                Reason::Recover { node: self.ctx.nodes[node].id.clone() }
-            }
-            (None, Some(live_claim)) if live_claim.node == node => Reason::InPlace,
-            (None, Some(live_claim)) => self.departure_reason(resource, live_claim.node),
-            (None, None) => Reason::Placed,
         }
-    }
-
-    /// Why an instance leaves a node.
-    pub fn departure_reason(&self, resource: ResourceIdx, node: NodeIdx) -> Reason {
-        reason_for_leaving(self.ctx, resource, node)
+        reason_for_node(self.ctx, resource, resource_info.claims.first(), node)
     }
 
     /// Why no node may run a resource, with the reason for each node.
@@ -55,7 +44,7 @@ impl Placer<'_, '_> {
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
             if delta.is_never() && !has_reason[node] {
                 has_reason[node] = true;
-                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, crate::explain::describe_source(&source)));
+                node_reasons.push(format!("{} {}", self.ctx.nodes[node].id, describe_source(&source)));
             }
         });
         for (node, has_reason) in has_reason.iter_enumerated() {
@@ -65,6 +54,26 @@ impl Placer<'_, '_> {
         }
         Reason::NoNode { why: node_reasons.join(", ") }
     }
+}
+
+/// Why an instance with this claim, or with none, gets a node.
+pub fn reason_for_node(
+    ctx: &PlanContext<'_>,
+    resource: ResourceIdx,
+    live_claim: Option<&LiveClaim<'_>>,
+    node: NodeIdx,
+) -> Reason {
+    match live_claim {
+        None => Reason::Placed,
+        Some(live_claim) if live_claim.node != node => reason_for_leaving(ctx, resource, live_claim.node),
+        Some(live_claim) if live_claim.claim.failure.is_some() => Reason::Recover { node: ctx.nodes[node].id.clone() },
+        Some(_) => Reason::InPlace,
+    }
+}
+
+/// Names the operator who set an override, and their reason.
+pub fn override_reason(override_entry: &Override) -> Reason {
+    Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
 }
 
 /// Why an instance leaves a node: the strongest reason against that node.
@@ -84,9 +93,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             ScoreSource::Unavailable(UnavailableReason::Drained(_) | UnavailableReason::Unlisted) => {
                 Reason::Draining { node: node_info.id.clone() }
             }
-            ScoreSource::Override(override_entry) => {
-                Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
-            }
+            ScoreSource::Override(override_entry) => override_reason(override_entry),
             ScoreSource::FailureThreshold(fail_count) => {
                 Reason::Threshold { node: node_info.id.clone(), failures: fail_count }
             }

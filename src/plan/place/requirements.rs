@@ -1,8 +1,8 @@
-//! Takes back placements that lack something they need, and lists what must be true before each start.
+//! Revokes placements with unmet requirements, and lists what must be true before each start.
 //!
-//! Input: a [`Placer`] that placed everything, and the [`OrderEdge`]s. Output: the same placer without the instances that
-//! depend on something that runs nowhere; [`preconditions`] for the assignment, which `State::apply` checks before it grants a
-//! claim.
+//! Input: a [`Placer`] that placed everything, and the [`OrderEdge`]s. Output: the same placer without the instances
+//! that depend on something that runs nowhere; [`preconditions`] for the assignment, which `State::apply` checks before
+//! it grants a claim.
 //!
 //! Invariant: afterwards no instance is assigned whose mandatory predecessor is assigned nowhere.
 
@@ -12,13 +12,13 @@ use crate::place::context::PlanContext;
 use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::compat::PartnerState;
-use hafen_model::{InstanceId, OrderAction, Reason, Role};
+use hafen_model::{OrderAction, Reason, Role};
 use hafen_state::{Precondition, PreconditionPhase};
 use std::collections::BTreeSet;
 
 /// Applies all rules until nothing changes.
 ///
-/// Each round takes back at least one instance or promotion, so the loop ends. After the first round, it checks only
+/// Each round revokes at least one instance or promotion, so the loop ends. After the first round, it checks only
 /// rules that depend on a unit that changed.
 pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]) {
     let mut rules: Vec<PlacementRule<'_>> = requirement_sets(orderings).into_iter().map(PlacementRule::Order).collect();
@@ -39,7 +39,9 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
     }
     let mut rules_by_unit: IndexVec<UnitIdx, Vec<usize>> = IndexVec::filled(Vec::new(), placer.ctx.units.len());
     for (rule_index, rule) in rules.iter().enumerate() {
-        rule.input_units(placer).into_iter().for_each(|unit| rules_by_unit[unit].push(rule_index));
+        for unit in rule.input_units(placer) {
+            rules_by_unit[unit].push(rule_index);
+        }
     }
     let mut pending: BTreeSet<usize> = (0..rules.len()).collect();
     let mut next_round = BTreeSet::new();
@@ -47,11 +49,11 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
         while let Some(rule_index) = pending.pop_first() {
             for unit in rules[rule_index].enforce(placer) {
                 for &affected_rule in &rules_by_unit[unit] {
-                    _ = if affected_rule > rule_index {
-                        pending.insert(affected_rule)
+                    if affected_rule > rule_index {
+                        pending.insert(affected_rule);
                     } else {
-                        next_round.insert(affected_rule)
-                    };
+                        next_round.insert(affected_rule);
+                    }
                 }
             }
         }
@@ -61,11 +63,11 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
 
 /// A condition without which a unit, or some of its members, cannot run.
 enum PlacementRule<'l> {
-    /// At least one of these links must hold.
+    /// At least one of these orders must be satisfied.
     Order(Vec<&'l OrderEdge>),
-    /// A mandatory colocation, by its index in `ties`.
+    /// A mandatory colocation.
     Colocation(ColocationIdx),
-    /// A remote node needs its connection. Holds the indexes of both.
+    /// A remote node needs its connection.
     RemoteConnection(NodeIdx, ResourceIdx),
     /// The members of a group start only if all of them can run. Those that ran before go on.
     WholeGroup(Vec<ResourceIdx>),
@@ -105,7 +107,8 @@ pub fn preconditions(
     requirements: &[(&OrderEdge, PlacedPredecessors)],
     instance: &PlacedInstance,
 ) -> (Vec<Precondition>, Vec<Precondition>) {
-    let (mut before_start, mut before_promote) = (Vec::new(), Vec::new());
+    let mut before_start = Vec::new();
+    let mut before_promote = Vec::new();
     let mut satisfied_sets = BTreeSet::new();
     for (ordering, predecessors) in requirements {
         if ordering.alternative_set.is_some() && satisfied_sets.contains(&ordering.alternative_set) {
@@ -113,7 +116,7 @@ pub fn preconditions(
         }
         let Some((number, node)) = predecessors.predecessor_for(ordering, instance) else { continue };
         satisfied_sets.insert(ordering.alternative_set);
-        let first_id = InstanceId { resource: placer.ctx.resources[ordering.first].id.clone(), number };
+        let first_id = placer.ctx.instance_id(ordering.first, number);
         let phase =
             if ordering.waits_for_promotion() { PreconditionPhase::Promoted } else { PreconditionPhase::Running };
         let fact = Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase };
@@ -128,7 +131,7 @@ pub fn preconditions(
     (before_start, before_promote)
 }
 
-/// The copies that run the `first` resource of a link, each as number and node.
+/// The copies that run the `first` resource of an order, each as number and node.
 pub struct PlacedPredecessors {
     by_number: Vec<(Option<u32>, NodeIdx)>,
     by_node: Vec<(NodeIdx, Option<u32>)>,
@@ -137,11 +140,10 @@ pub struct PlacedPredecessors {
 impl PlacedPredecessors {
     pub fn new(placer: &Placer<'_, '_>, ordering: &OrderEdge) -> Self {
         let unit = placer.ctx.unit_of_resource[ordering.first];
-        let position = position_in_unit(placer.ctx, ordering.first);
-        let is_running = |instance: &&PlacedInstance| {
+        let position = placer.ctx.position_in_unit(ordering.first);
+        let running = placer.placements[unit].iter().flatten().filter(|instance| {
             instance.running_members > position && (!ordering.waits_for_promotion() || instance.is_promoted)
-        };
-        let running = placer.placements[unit].iter().flatten().filter(is_running);
+        });
         let mut by_number: Vec<_> = running.filter_map(|instance| Some((instance.number, instance.node?))).collect();
         let mut by_node: Vec<_> = by_number.iter().map(|(number, node)| (*node, *number)).collect();
         by_number.sort_unstable();
@@ -151,11 +153,6 @@ impl PlacedPredecessors {
 
     /// The instance of `first` that a copy needs: preferably the one on the copy's own node.
     fn predecessor_for(&self, ordering: &OrderEdge, instance: &PlacedInstance) -> Option<(Option<u32>, NodeIdx)> {
-        let on_same_node = || {
-            let node = instance.node?;
-            let candidate = self.by_node.get(self.by_node.partition_point(|(other_node, _)| *other_node < node))?;
-            (candidate.0 == node).then_some((candidate.1, node))
-        };
         match ordering.pairing {
             InstancePairing::All if self.by_number.len() < ordering.min_instances.unwrap_or(1) as usize => None,
             InstancePairing::SameInstance => {
@@ -163,17 +160,15 @@ impl PlacedPredecessors {
                     self.by_number.get(self.by_number.partition_point(|(number, _)| *number < instance.number))?;
                 (candidate.0 == instance.number).then_some(*candidate)
             }
-            InstancePairing::SameNode => on_same_node(),
-            InstancePairing::All => on_same_node().or_else(|| self.by_number.first().copied()),
+            InstancePairing::SameNode => self.on_node(instance.node),
+            InstancePairing::All => self.on_node(instance.node).or_else(|| self.by_number.first().copied()),
         }
     }
-}
 
-/// A resource's index among the members of its unit.
-pub fn position_in_unit(ctx: &PlanContext<'_>, resource: ResourceIdx) -> usize {
-    match ctx.resources[resource].clone {
-        Some(clone) => ctx.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0),
-        None => 0,
+    fn on_node(&self, node: Option<NodeIdx>) -> Option<(Option<u32>, NodeIdx)> {
+        let node = node?;
+        let &(found_node, number) = self.by_node.get(self.by_node.partition_point(|(other, _)| *other < node))?;
+        (found_node == node).then_some((number, node))
     }
 }
 
@@ -182,38 +177,33 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
     let ordering = alternatives.first()?;
     let predecessors: Vec<(&OrderEdge, PlacedPredecessors)> =
         alternatives.iter().map(|ordering| (*ordering, PlacedPredecessors::new(placer, ordering))).collect();
-    let only_promotion = ordering.then_action == OrderAction::Promote;
-    let make_reason = || {
-        let number = ctx.resources[ordering.first].clone.map(|_| 0);
-        let first_id = InstanceId { resource: ctx.resources[ordering.first].id.clone(), number };
-        Reason::After { instance: first_id, role: ordering.waits_for_promotion().then_some(Role::Promoted) }
+    let revocation =
+        if ordering.then_action == OrderAction::Promote { Revocation::Promotion } else { Revocation::Placement };
+    let make_reason = || Reason::After {
+        instance: ctx.representative_instance(ordering.first),
+        role: ordering.waits_for_promotion().then_some(Role::Promoted),
     };
-    let is_satisfied = |instance: &PlacedInstance| {
-        let may_keep_running = || !ordering.symmetric && runs_as_placed(ctx, ordering.then, instance, only_promotion);
-        predecessors.iter().any(|(ordering, predecessors)| predecessors.predecessor_for(ordering, instance).is_some())
-            || may_keep_running()
-    };
-    revoke_placements(
-        placer,
-        ctx.unit_of_resource[ordering.then],
-        position_in_unit(ctx, ordering.then),
-        only_promotion,
-        make_reason,
-        is_satisfied,
-    )
+    let unit = ctx.unit_of_resource[ordering.then];
+    revoke_placements(placer, unit, ctx.position_in_unit(ordering.then), revocation, make_reason, |instance| {
+        let has_predecessor = predecessors
+            .iter()
+            .any(|(ordering, predecessors)| predecessors.predecessor_for(ordering, instance).is_some());
+        // An order that is not symmetric stops nothing that already runs.
+        has_predecessor || (!ordering.symmetric && runs_as_placed(ctx, ordering.then, instance, revocation))
+    })
 }
 
-/// Whether a copy already runs on its assigned node, and is promoted there if `promoted` is set.
+/// Whether a copy already runs on its assigned node, and is promoted there if its promotion is in question.
 fn runs_as_placed(
     ctx: &PlanContext<'_>,
     resource: ResourceIdx,
     instance: &PlacedInstance,
-    must_be_promoted: bool,
+    revocation: Revocation,
 ) -> bool {
     ctx.claims_of(resource, instance.number).iter().any(|live_claim| {
         Some(live_claim.node) == instance.node
             && !live_claim.is_ending()
-            && (!must_be_promoted || live_claim.claim.role == Role::Promoted)
+            && (revocation == Revocation::Placement || live_claim.claim.role == Role::Promoted)
     })
 }
 
@@ -223,68 +213,106 @@ fn enforce_colocation(placer: &mut Placer<'_, '_>, edge: ColocationIdx) -> Optio
     let satisfying_nodes = placer.nodes_satisfying(&colocation);
     let make_reason =
         || Reason::colocation_partner_missing(ctx.resources[colocation.primary_resource].id, PartnerState::NotOnNode);
-    let only_promotion = colocation.dependant_role == Some(Role::Promoted);
-    revoke_placements(placer, colocation.dependant, 0, only_promotion, make_reason, |instance| {
+    let revocation =
+        if colocation.dependant_role == Some(Role::Promoted) { Revocation::Promotion } else { Revocation::Placement };
+    revoke_placements(placer, colocation.dependant, 0, revocation, make_reason, |instance| {
         instance.node.is_none_or(|node| satisfying_nodes[node])
     })
 }
 
-/// Takes back everything that was placed on a remote node whose connection will not run.
+/// Revokes everything that was placed on a remote node whose connection will not run.
 fn enforce_connection(placer: &mut Placer<'_, '_>, node: NodeIdx, connection: ResourceIdx) -> Vec<UnitIdx> {
     let ctx = placer.ctx;
     if placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| instance.node.is_some()) {
         return Vec::new();
     }
     let make_reason = || Reason::NoNode { why: format!("{} is not connected", ctx.nodes[node].id) };
-    let unplace_unit =
-        |unit| revoke_placements(placer, unit, 0, false, make_reason, |instance| instance.node != Some(node));
-    ctx.units.indexes().filter_map(unplace_unit).collect()
+    let mut changed_units = Vec::new();
+    for unit in ctx.units.indexes() {
+        changed_units.extend(revoke_placements(placer, unit, 0, Revocation::Placement, make_reason, |instance| {
+            instance.node != Some(node)
+        }));
+    }
+    changed_units
 }
 
+/// Revokes the members that never ran, if another member that should run has no node.
 fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Vec<UnitIdx> {
     let ctx = placer.ctx;
-    let should_run = |member: &&ResourceIdx| ctx.resources[**member].stop_reason.is_none();
-    // After a failover, the last assignment tells what ran.
-    let has_run = |member: ResourceIdx, number: Option<u32>| {
-        let id = InstanceId { resource: ctx.resources[member].id.clone(), number };
-        !ctx.claims_of(member, number).is_empty() || ctx.assignment.contains_key(&id)
-    };
-    let unit = ctx.unit_of_resource[members[0]];
-    let reason_for_missing =
-        |member: &ResourceIdx| Reason::colocation_partner_missing(ctx.resources[*member].id, PartnerState::RunsNowhere);
     if ctx.resources[members[0]].clone.is_some() {
-        let first_missing_member =
-            |instance: &PlacedInstance| members[instance.running_members.min(members.len())..].iter().find(should_run);
-        let missing_member = placer.placements[unit].iter().flatten().find_map(first_missing_member);
-        let Some(reason) = missing_member.map(reason_for_missing) else { return Vec::new() };
-        let is_satisfied = |instance: &PlacedInstance| {
-            first_missing_member(instance).is_none() || members.iter().any(|member| has_run(*member, instance.number))
-        };
-        return revoke_placements(placer, unit, 0, false, || reason.clone(), is_satisfied).into_iter().collect();
+        return enforce_whole_cloned_group(placer, members).into_iter().collect();
     }
-    let is_placed = |member: &ResourceIdx| {
-        let instances = placer.placements[ctx.unit_of_resource[*member]].iter().flatten();
-        instances.into_iter().any(|instance| instance.node.is_some() || instance.is_pinned)
-    };
-    let Some(reason) = members.iter().filter(should_run).find(|member| !is_placed(member)).map(reason_for_missing)
-    else {
-        return Vec::new();
-    };
-    let never_ran = members.iter().filter(|member| !has_run(**member, None));
-    never_ran
-        .filter_map(|member| {
-            revoke_placements(placer, ctx.unit_of_resource[*member], 0, false, || reason.clone(), |_| false)
-        })
-        .collect()
+    let missing_member = members.iter().find(|member| {
+        let mut instances = placer.placements[ctx.unit_of_resource[**member]].iter().flatten();
+        ctx.resources[**member].stop_reason.is_none()
+            && !instances.any(|instance| instance.node.is_some() || instance.is_pinned)
+    });
+    let Some(&missing_member) = missing_member else { return Vec::new() };
+    let reason = Reason::colocation_partner_missing(ctx.resources[missing_member].id, PartnerState::RunsNowhere);
+    let mut changed_units = Vec::new();
+    for &member in members {
+        if !has_run(ctx, member, None) {
+            let unit = ctx.unit_of_resource[member];
+            changed_units.extend(revoke_placements(
+                placer,
+                unit,
+                0,
+                Revocation::Placement,
+                || reason.clone(),
+                |_| false,
+            ));
+        }
+    }
+    changed_units
 }
 
-/// Takes back the copies of a unit for which `holds` is false, from the member `at` on. With `promotes`, takes back
-/// only their promotion. Returns the unit if anything changed.
+/// Revokes the copies of a group that never ran and lack a member that should run.
+fn enforce_whole_cloned_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Option<UnitIdx> {
+    let ctx = placer.ctx;
+    let unit = ctx.unit_of_resource[members[0]];
+    let missing_member =
+        placer.placements[unit].iter().flatten().find_map(|instance| first_missing_member(ctx, members, instance))?;
+    let reason = Reason::colocation_partner_missing(ctx.resources[missing_member].id, PartnerState::RunsNowhere);
+    revoke_placements(
+        placer,
+        unit,
+        0,
+        Revocation::Placement,
+        || reason.clone(),
+        |instance| {
+            first_missing_member(ctx, members, instance).is_none()
+                || members.iter().any(|member| has_run(ctx, *member, instance.number))
+        },
+    )
+}
+
+fn first_missing_member(
+    ctx: &PlanContext<'_>,
+    members: &[ResourceIdx],
+    instance: &PlacedInstance,
+) -> Option<ResourceIdx> {
+    members.iter().copied().skip(instance.running_members).find(|member| ctx.resources[*member].stop_reason.is_none())
+}
+
+/// Whether an instance has a claim. After a failover it has none, so its last assignment counts too.
+fn has_run(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Option<u32>) -> bool {
+    !ctx.claims_of(resource, number).is_empty() || ctx.assignment.contains_key(&ctx.instance_id(resource, number))
+}
+
+/// What a copy loses if a requirement is not met.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Revocation {
+    Placement,
+    Promotion,
+}
+
+/// Revokes the copies of a unit that are not satisfied, from the member at `from_position` on. Returns the unit if
+/// anything changed.
 fn revoke_placements(
     placer: &mut Placer<'_, '_>,
     unit: UnitIdx,
     from_position: usize,
-    only_promotion: bool,
+    revocation: Revocation,
     make_reason: impl Fn() -> Reason,
     is_satisfied: impl Fn(&PlacedInstance) -> bool,
 ) -> Option<UnitIdx> {
@@ -293,13 +321,13 @@ fn revoke_placements(
         let is_affected = !instance.is_pinned
             && instance.node.is_some()
             && instance.running_members > from_position
-            && (!only_promotion || instance.is_promoted);
+            && (revocation == Revocation::Placement || instance.is_promoted);
         if !is_affected || is_satisfied(instance) {
             continue;
         }
         changed_unit = Some(unit);
         instance.is_promoted = false;
-        if !only_promotion {
+        if revocation == Revocation::Placement {
             instance.running_members = from_position;
             if from_position == 0 {
                 instance.node = None;

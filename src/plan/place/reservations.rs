@@ -1,8 +1,8 @@
 //! The capacity that instances keep on their nodes while other units are placed.
 //!
-//! Units are placed one after the other. Without reservations, a service of a lost node would take the room of a
-//! healthy one whose turn comes later. The same holds for a node from which it would drive one by a `Forbidden`
-//! colocation.
+//! Units are placed one after the other. Without reservations, a service of a lost node would take the capacity of a
+//! healthy one whose turn comes later. For the same reason, a unit avoids nodes from which a `Forbidden` colocation
+//! would evict a running service.
 
 use crate::index::{ColocationIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -10,12 +10,13 @@ use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::placer::{Placer, add_scores};
 use crate::place::score::ScoreSource;
 use hafen_model::Score;
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 /// Amounts of capacity, by their names.
 pub type CapacityAmounts<'a> = BTreeMap<&'a str, i64>;
 
-/// The room for one instance of a resource on a node.
+/// The capacity for one instance of a resource on a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reservation {
     pub resource: ResourceIdx,
@@ -60,6 +61,13 @@ pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator
     }
 }
 
+/// A running resource that would have to leave its node if its primary came there.
+struct EvictedDependant {
+    node: NodeIdx,
+    resource: ResourceIdx,
+    edge: ColocationIdx,
+}
+
 impl Placer<'_, '_> {
     /// Makes these reservations in their order, as far as the nodes have room for them.
     pub fn reserve(&mut self, reservations: &[Reservation]) {
@@ -72,8 +80,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// The room of the instances that are assigned to a node or run there, and may stay. Those that cannot leave come
-    /// first, then the more important ones.
+    /// Reservations for the instances that are assigned to a node or run there, and may stay. Those that cannot leave
+    /// come first, then the more important ones.
     pub fn current_reservations(&self) -> Vec<Reservation> {
         let ctx = self.ctx;
         let mut reservations = Vec::new();
@@ -97,16 +105,12 @@ impl Placer<'_, '_> {
             !ctx.resources[resource].spec.utilization.is_empty() && (may_stay || !ctx.resources[resource].is_managed)
         });
         reservations.sort_by_key(|&Reservation { resource, node }| {
-            (
-                ctx.resources[resource].is_managed,
-                std::cmp::Reverse(ctx.priority(resource)),
-                !ctx.runs_on(resource, node),
-            )
+            (ctx.resources[resource].is_managed, Reverse(ctx.priority(resource)), !ctx.runs_on(resource, node))
         });
         reservations
     }
 
-    /// Excludes the nodes on which a service runs that would have to leave because of this unit. The unit drives out
+    /// Excludes the nodes on which a service runs that would have to leave because of this unit. The unit evicts
     /// only services that are not more important, only if no other node is as good, and not before it needs a node.
     pub fn protect_dependants(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
         let ctx = self.ctx;
@@ -115,14 +119,14 @@ impl Placer<'_, '_> {
             return scores;
         }
         let mut evicted = self.dependants_evicted_by(unit, resource);
-        // An operator has asked for a node with an infinite score.
-        evicted.retain(|(node, ..)| !scores[*node].is_infinite());
+        // An infinite score means that an operator has moved the unit to that node.
+        evicted.retain(|dependant| !scores[dependant.node].is_infinite());
         if evicted.is_empty() || !self.has_allowed_node(&scores) {
             return scores;
         }
         let mut other_node_scores = scores.clone();
-        for (node, ..) in &evicted {
-            other_node_scores[*node] = Score::NEVER;
+        for dependant in &evicted {
+            other_node_scores[dependant.node] = Score::NEVER;
         }
         if !ctx.awaits_fencing(resource) {
             // A node that it prefers by more than its stickiness would draw it there later anyway.
@@ -130,10 +134,11 @@ impl Placer<'_, '_> {
             let stickiness =
                 Score::new(if is_running { 0 } else { i64::from(ctx.resources[resource].spec.stickiness) });
             let best_other_score = other_node_scores.iter().max().map_or(Score::NEVER, |best| *best + stickiness);
-            let is_more_important = |dependant: ResourceIdx| ctx.priority(dependant) > ctx.priority(resource);
-            evicted.retain(|(node, dependant, _)| is_more_important(*dependant) || scores[*node] <= best_other_score);
+            evicted.retain(|dependant| {
+                ctx.priority(dependant.resource) > ctx.priority(resource) || scores[dependant.node] <= best_other_score
+            });
         }
-        for (node, _, edge) in evicted {
+        for EvictedDependant { node, edge, .. } in evicted {
             let mut deltas = NodeScores::filled(Score::ZERO, scores.len());
             deltas[node] = Score::NEVER;
             self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
@@ -145,12 +150,8 @@ impl Placer<'_, '_> {
         scores
     }
 
-    /// The running resources that must not share a node with this one and have no better node: node, resource and tie.
-    fn dependants_evicted_by(
-        &self,
-        unit: UnitIdx,
-        resource: ResourceIdx,
-    ) -> Vec<(NodeIdx, ResourceIdx, ColocationIdx)> {
+    /// The running resources that must not share a node with this one and have no better node.
+    fn dependants_evicted_by(&self, unit: UnitIdx, resource: ResourceIdx) -> Vec<EvictedDependant> {
         let ctx = self.ctx;
         let mut evicted = Vec::new();
         for &edge in &self.dependant_edges[unit] {
@@ -166,14 +167,14 @@ impl Placer<'_, '_> {
                 let is_on_best_node =
                     !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
                 if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
-                    evicted.push((node, dependant, edge));
+                    evicted.push(EvictedDependant { node, resource: dependant, edge });
                 }
             }
         }
         evicted
     }
 
-    /// Adds reservations for the plain resources that have none: the largest first, each on the fullest node with room.
+    /// Adds reservations for the uncloned resources that have none: the largest first, each on the fullest node with room.
     pub fn pack_remaining(mut self, existing: &[Reservation]) -> Vec<Reservation> {
         let ctx = self.ctx;
         self.reserve(existing);
@@ -187,7 +188,7 @@ impl Placer<'_, '_> {
                 && !self.reservations.by_unit.contains_key(&ctx.unit_of_resource[*resource])
         });
         unreserved_resources
-            .sort_by_key(|resource| std::cmp::Reverse((ctx.priority(*resource), ctx.total_utilization(*resource))));
+            .sort_by_key(|resource| Reverse((ctx.priority(*resource), ctx.total_utilization(*resource))));
         for resource in unreserved_resources {
             let mut nodes: Vec<NodeIdx> = ctx.nodes.indexes().collect();
             nodes.retain(|node| {
@@ -209,7 +210,7 @@ impl Placer<'_, '_> {
         })
     }
 
-    /// The room of all instances as this placer has placed them, in order.
+    /// Reservations for all instances as this placer has placed them, sorted.
     pub fn placed_reservations(&self) -> Vec<Reservation> {
         let mut reservations = Vec::new();
         for (unit, instances) in self.placements.iter_enumerated() {

@@ -1,10 +1,10 @@
-//! Keeps a simulated cluster from counting on resources that a real one plans for, but never runs.
+//! Marks, in a simulated cluster, the resources that hafen can plan but not run.
 
 use crate::place::context::PlanContext;
 use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 
-/// Records for each such resource that no node can run it.
+/// Adds a "not installed" probe on every node for each resource that hafen cannot run.
 pub fn mark_not_runnable(spec: &Spec, state: &mut State) {
     let mut probes = Vec::new();
     for resource_info in

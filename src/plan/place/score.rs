@@ -6,14 +6,14 @@
 //! Semantics as in Pacemaker Explained, "Scores", "Location" and "Failure": minus infinity beats everything. A
 //! `Required` location is stricter than Pacemaker's `INFINITY`: it excludes the nodes that it does not name.
 //!
-//! Deliberately absent: colocation (see `placer`) and promotion (see `roles`).
+//! Deliberately absent: colocation (see `placer`) and promotion (see `promotion`).
 
 use crate::index::{IndexVec, NodeIdx, NodeScores, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
-use hafen_state::{Override, OverrideKind};
+use hafen_state::{BusyDisk, Override, OverrideKind};
 use std::fmt;
 
 /// One contribution to a score.
@@ -38,10 +38,10 @@ pub enum ScoreSource<'a> {
     AwaitsPrimary,
     /// The replica may have writes that the primary lacks, and waits for an operator.
     Diverged,
-    DiskBusy(hafen_state::BusyDisk<'a>),
+    DiskBusy(BusyDisk<'a>),
     /// The copy of this disk of a guest cannot be used, and why.
     DiskReplicaUnusable(&'a DiskId, &'static str),
-    /// The promotion score that hafen gives.
+    /// The promotion score that hafen gives instead of an agent.
     HasData,
     Capacity,
     /// The effect of a primary, by the name of the colocation; None: of the member before it in its group.
@@ -131,9 +131,10 @@ pub fn visit_score_parts<'a>(
     visit_location_parts(ctx, resource, sink);
     visit_override_parts(ctx, resource, sink);
     visit_failure_parts(ctx, resource, sink);
-    ctx.visit_file_and_disk_parts(resource, sink);
+    ctx.visit_invalid_file_parts(resource, sink);
+    ctx.visit_data_bans(resource, sink);
     if let Some(node) = sticky_node(ctx, resource) {
-        let stickiness = Score::new(i64::from(ctx.resources[resource].spec.stickiness));
+        let stickiness = ctx.resources[resource].stickiness();
         if stickiness != Score::ZERO {
             sink(node, stickiness, ScoreSource::Stickiness);
         }
@@ -160,41 +161,38 @@ pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, nod
 }
 
 fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
-    let mut scores = NodeScores::filled(Score::ZERO, ctx.nodes.len());
+    let mut scores = ctx.zero_scores();
     visit_location_parts(ctx, resource, &mut |node, delta, _| scores[node] += delta);
-    let can_host = |node: NodeIdx| {
-        let node_info = &ctx.nodes[node];
-        // A running cluster starts nothing on remote nodes.
-        let is_usable = node_info.remote_access.is_none()
-            || (!ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster());
-        is_usable && ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources())
-    };
-    ctx.nodes.indexes().filter(|node| can_host(*node) && !scores[*node].is_never()).collect()
+    // A running cluster starts nothing on remote nodes.
+    let allows_remote = !ctx.resources[resource].needs_cluster_node && !ctx.state.is_from_live_cluster();
+    let mut nodes = Vec::new();
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
+        let runs_resources = ctx.spec.nodes.get(node_info.id).is_some_and(|document| document.role.runs_resources());
+        if runs_resources && (allows_remote || node_info.remote_access.is_none()) && !scores[node].is_never() {
+            nodes.push(node);
+        }
+    }
+    nodes
 }
 
-/// The node to which the stickiness of a plain resource applies: where it runs, else where it is assigned.
+/// The node to which the stickiness of an uncloned resource applies: where it runs, else where it is assigned.
 pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeIdx> {
     let resource_info = &ctx.resources[resource];
-    // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker (`outline`) drops it.
+    // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker drops it.
     if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.quirks.has(Quirk::StickyOnlyWhileActive)) {
         return None;
     }
-    if let Some((_, target)) = ctx.active_migration(resource) {
-        // For Pacemaker, the resource is at home nowhere until it has arrived.
-        let sticks_to_target = !ctx.quirks.has(Quirk::NotStickyWhileMigrating);
-        return sticks_to_target.then_some(target);
+    if let Some(target) = ctx.migration_target(resource) {
+        return if ctx.quirks.has(Quirk::NotStickyWhileMigrating) { None } else { Some(target) };
     }
-    match resource_info.claims.as_slice() {
-        [live_claim] => Some(live_claim.node),
-        // If it runs on several nodes, only the assignment tells which of them is home. If it runs nowhere, it is at home
-        // where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first
-        // node to boot would keep everything.
-        claims => {
-            let assignment = ctx.assignment.get(&ctx.primitive_instance(resource))?;
-            let node = ctx.node_indexes.get(&assignment.to.node).copied()?;
-            (!claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
-        }
+    if let [live_claim] = resource_info.claims.as_slice() {
+        return Some(live_claim.node);
     }
+    // If it runs on several nodes, only the assignment says which of them counts. If it runs nowhere, it sticks to the node
+    // where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first node
+    // to boot would keep everything.
+    let node = ctx.assigned_node(resource)?;
+    (!resource_info.claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
 }
 
 fn visit_location_parts<'a>(
@@ -204,16 +202,16 @@ fn visit_location_parts<'a>(
 ) {
     let mut is_named = IndexVec::filled(ctx.spec.cluster.symmetric, ctx.nodes.len());
     let locations =
-        || ctx.resources[resource].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
+        ctx.resources[resource].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
     // Several constraints with exclusive discovery allow the nodes of each of them.
     let mut is_discovered = IndexVec::filled(false, ctx.nodes.len());
-    for (_, location) in locations().filter(|(_, location)| location.discovery == Discovery::Exclusive) {
-        for (is_discovered, (node, node_info)) in is_discovered.iter_mut().zip(ctx.nodes.iter_enumerated()) {
-            *is_discovered |=
+    for (_, location) in locations.clone().filter(|(_, location)| location.discovery == Discovery::Exclusive) {
+        for (node, node_info) in ctx.nodes.iter_enumerated() {
+            is_discovered[node] |=
                 node_info.document.is_some_and(|document| ctx.location_selects(location, node, &document.labels));
         }
     }
-    for (name, location) in locations() {
+    for (name, location) in locations {
         for (node, node_info) in ctx.nodes.iter_enumerated() {
             let Some(document) = node_info.document else { continue };
             if ctx.location_selects(location, node, &document.labels) {
