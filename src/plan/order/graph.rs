@@ -1,13 +1,13 @@
 //! The graph of missing actions, and the queries on it.
 //!
-//! A vertex is a [`Step`]; an edge says that its source must be done before its target. The graph is computed anew from
-//! every committed state, so an action that is done simply is not in the next graph.
+//! A vertex is a [`Step`]; an edge says that its source must be done before its target. The graph is computed again from
+//! every committed state, so an action that is done is not in the next graph.
 //!
 //! Deliberately absent: decisions (`order` makes them) and memory.
 
 use crate::Verdict;
 use crate::index::{Idx, StepIdx};
-use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId};
+use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId, Role};
 use hafen_state::ClaimKey;
 use petgraph::Direction;
 use petgraph::graph::{DiGraph, NodeIndex};
@@ -24,6 +24,18 @@ pub struct Step {
     pub reason: Reason,
 }
 
+impl Step {
+    /// The fencing of a lost node.
+    pub fn fence(node: &NodeId) -> Self {
+        Self {
+            kind: StepKind::Fence { node: node.clone() },
+            key: ClaimKey { instance: InstanceId::plain(""), node: node.clone() },
+            reason: Reason::NodeLost { node: node.clone() },
+        }
+    }
+}
+
+/// What a step does.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepKind {
     /// The instance number is None, or 0 for a clone, because a probe looks for the resource, not for one copy.
@@ -76,25 +88,26 @@ impl StepKind {
         }
     }
 
-    /// Whether this step brings a resource up for its dependants: it is `up` itself or, if that is a start, the arrival
+    /// Whether this step brings a resource up for its dependants: it is of this `kind` or, if that is a start, the arrival
     /// of a migration.
     pub fn provides(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateFrom)
     }
 
-    /// Whether this step waits until its dependencies are up: it is `up` itself or, if that is a start, the first half
+    /// Whether this step waits until its dependencies are up: it is of this `kind` or, if that is a start, the first half
     /// of a migration.
     pub fn waits_like(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateTo)
     }
 
-    /// Whether dependants must stop before this step: it is `down` itself or, if that is a stop, the first half of a
+    /// Whether dependants must stop before this step: it is of this `kind` or, if that is a stop, the first half of a
     /// migration.
     pub fn takes_down(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Stop && *self == Self::MigrateTo)
     }
 }
 
+/// A step, and its state in the graph.
 #[derive(Debug, Clone)]
 pub struct StepVertex {
     pub step: Step,
@@ -104,6 +117,28 @@ pub struct StepVertex {
     pub is_running: bool,
     /// The other copies of its clone must be notified first, and that has not begun.
     pub is_unannounced: bool,
+}
+
+impl StepVertex {
+    /// Whether the step has a blocker that this plan does not remove.
+    fn is_permanently_blocked(&self) -> bool {
+        match &self.blocker {
+            None => false,
+            // Limits of this version of hafen do not exist for other planners, so they do not count.
+            Some(Verdict::Wait(reason) | Verdict::Blocked(reason)) => {
+                !matches!(reason, Reason::NotInThisVersion { .. } | Reason::Fencing { .. } | Reason::NodeLost { .. })
+            }
+            Some(Verdict::Keep | Verdict::Act) => true,
+        }
+    }
+
+    /// Whether the result of the step is known without a new plan.
+    fn is_predictable(&self) -> bool {
+        matches!(
+            self.step.kind,
+            StepKind::Probe | StepKind::Start | StepKind::Stop | StepKind::Promote | StepKind::Demote
+        )
+    }
 }
 
 /// The steps, each with its predecessors.
@@ -118,7 +153,7 @@ impl StepGraph {
     }
 
     pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
-        // This skips only a repetition of the newest edge, which comes first here. [`StepGraph::dedup_edges`] removes all other
+        // This skips only a repetition of the newest edge, which comes first here. `dedup_edges` removes all other
         // duplicates.
         let newest_edge = self.graph.edges_directed(graph_index(after), Direction::Incoming).next();
         if newest_edge.is_none_or(|edge| (step_index(edge.source()), *edge.weight()) != (before, strength)) {
@@ -133,11 +168,10 @@ impl StepGraph {
             .map(|edge| (step_index(edge.source()), *edge.weight()))
     }
 
-    /// Keeps one edge per pair of steps, the one with the firmest bond, and sorts the edges.
+    /// Keeps one edge per pair of steps, the strongest one, and sorts the edges.
     pub fn dedup_edges(&mut self) {
-        let edge_key =
-            |edge: petgraph::graph::EdgeReference<'_, EdgeStrength>| (edge.target(), edge.source(), *edge.weight());
-        let mut edges: Vec<(NodeIndex, NodeIndex, EdgeStrength)> = self.graph.edge_references().map(edge_key).collect();
+        let mut edges: Vec<(NodeIndex, NodeIndex, EdgeStrength)> =
+            self.graph.edge_references().map(|edge| (edge.target(), edge.source(), *edge.weight())).collect();
         edges.sort_unstable();
         edges.dedup_by_key(|(after, before, _)| (*after, *before));
         self.graph.clear_edges();
@@ -145,6 +179,11 @@ impl StepGraph {
         for (after, before, strength) in edges.into_iter().rev() {
             self.graph.add_edge(before, after, strength);
         }
+    }
+
+    /// All edges as pairs (before, after).
+    pub fn edges(&self) -> impl Iterator<Item = (StepIdx, StepIdx)> {
+        self.vertices().flat_map(|after| self.predecessors(after).map(move |(before, _)| (before, after)))
     }
 
     pub fn vertices(&self) -> impl Iterator<Item = StepIdx> {
@@ -230,9 +269,9 @@ impl Graph {
 
     /// Whether a step for this operation is still to be done.
     pub fn has(&self, operation: ActionKind, key: &ClaimKey) -> bool {
-        let has_step = |kind: StepKind| self.index.contains_key(&(kind, key.clone()));
         let kinds = [StepKind::Start, StepKind::Stop, StepKind::Promote, StepKind::Demote];
-        kinds.into_iter().filter(|kind| kind.operation() == Some(operation)).any(has_step)
+        let Some(kind) = kinds.into_iter().find(|kind| kind.operation() == Some(operation)) else { return false };
+        self.index.contains_key(&(kind, key.clone()))
     }
 
     /// Every step, by kind and then by instance and node.
@@ -254,8 +293,7 @@ impl Graph {
 
     /// Pairs (before, after), in a fixed order.
     pub fn edges(&self) -> Vec<(&Step, &Step)> {
-        let edges_into = |after: StepIdx| self.graph.predecessors(after).map(move |(before, _)| (before, after));
-        let mut edges: Vec<(StepIdx, StepIdx)> = self.graph.vertices().flat_map(edges_into).collect();
+        let mut edges: Vec<(StepIdx, StepIdx)> = self.graph.edges().collect();
         edges.sort_unstable();
         edges.into_iter().map(|(a, b)| (&self.graph[a].step, &self.graph[b].step)).collect()
     }
@@ -266,7 +304,7 @@ impl Graph {
     }
 
     /// Every step with its index.
-    pub fn placed_steps(&self) -> impl Iterator<Item = (StepIdx, &Step)> {
+    pub fn indexed_steps(&self) -> impl Iterator<Item = (StepIdx, &Step)> {
         self.index.values().map(|vertex| (*vertex, &self.graph[*vertex].step))
     }
 
@@ -274,16 +312,8 @@ impl Graph {
     ///
     /// A step that only waits for a node to be proven off does happen.
     pub fn blocked_with_followers(&self) -> BTreeSet<StepIdx> {
-        let is_permanent = |verdict: &Verdict| {
-            let is_temporary = |reason: &Reason| {
-                // Limits of this version of hafen do not exist for other planners, so they do not count.
-                let is_version_limit = matches!(reason, Reason::NotInThisVersion { .. });
-                is_version_limit || matches!(reason, Reason::Fencing { .. } | Reason::NodeLost { .. })
-            };
-            !matches!(verdict, Verdict::Wait(reason) | Verdict::Blocked(reason) if is_temporary(reason))
-        };
-        let is_stuck = |vertex: &StepIdx| self.graph[*vertex].blocker.as_ref().is_some_and(is_permanent);
-        let mut blocked: BTreeSet<StepIdx> = self.graph.vertices().filter(is_stuck).collect();
+        let mut blocked: BTreeSet<StepIdx> =
+            self.graph.vertices().filter(|vertex| self.graph[*vertex].is_permanently_blocked()).collect();
         if blocked.is_empty() {
             return blocked;
         }
@@ -300,7 +330,9 @@ impl Graph {
             self.any_of.iter().map(|(_, alternatives)| alternatives.len()).collect();
         let mut sets_by_step: BTreeMap<StepIdx, Vec<usize>> = BTreeMap::new();
         for (set_index, (_, alternatives)) in self.any_of.iter().enumerate() {
-            alternatives.iter().for_each(|before| sets_by_step.entry(*before).or_default().push(set_index));
+            for before in alternatives {
+                sets_by_step.entry(*before).or_default().push(set_index);
+            }
         }
         let mut queue: Vec<StepIdx> = blocked.iter().copied().collect();
         while let Some(vertex) = queue.pop() {
@@ -332,23 +364,14 @@ impl Graph {
     pub fn waves(&self) -> Vec<Vec<Step>> {
         let mut predecessors_left: BTreeMap<StepIdx, usize> = BTreeMap::new();
         let mut successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
-        for vertex in self.graph.vertices() {
-            for (before, _) in self.graph.predecessors(vertex) {
-                successors.entry(before).or_default().push(vertex);
-                *predecessors_left.entry(vertex).or_default() += 1;
-            }
+        for (before, after) in self.graph.edges() {
+            successors.entry(before).or_default().push(after);
+            *predecessors_left.entry(after).or_default() += 1;
         }
-        let is_predictable = |vertex: &StepIdx| {
-            use StepKind::{Demote, Probe, Promote, Start, Stop};
-            matches!(self.graph[*vertex].step.kind, Probe | Start | Stop | Promote | Demote)
-        };
-        let is_unblocked = |index: &StepIdx| {
-            let vertex = &self.graph[*index];
-            is_predictable(index) && vertex.blocker.is_none() && !vertex.is_unannounced
-        };
-        let is_fence = |vertex: &StepIdx| matches!(self.graph[*vertex].step.kind, StepKind::Fence { .. });
-        let mut wave: Vec<StepIdx> =
-            self.index.values().copied().filter(|vertex| self.is_ready(*vertex) && !is_fence(vertex)).collect();
+        let mut wave: Vec<StepIdx> = self.index.values().copied().collect();
+        wave.retain(|vertex| {
+            self.is_ready(*vertex) && !matches!(self.graph[*vertex].step.kind, StepKind::Fence { .. })
+        });
         let mut waves: Vec<Vec<Step>> = Vec::new();
         while !wave.is_empty() {
             wave.sort_by_key(|vertex| {
@@ -357,14 +380,13 @@ impl Graph {
             });
             waves.push(wave.iter().map(|vertex| self.graph[*vertex].step.clone()).collect());
             let mut next_wave: Vec<StepIdx> = Vec::new();
-            for successor in
-                wave.iter().filter(|vertex| is_predictable(vertex)).flat_map(|vertex| successors.get(vertex)).flatten()
-            {
-                if let Some(count) = predecessors_left.get_mut(successor) {
-                    *count -= 1;
-                    if *count == 0 && is_unblocked(successor) {
-                        next_wave.push(*successor);
-                    }
+            wave.retain(|vertex| self.graph[*vertex].is_predictable());
+            for successor in wave.iter().filter_map(|vertex| successors.get(vertex)).flatten() {
+                let Some(count) = predecessors_left.get_mut(successor) else { continue };
+                *count -= 1;
+                let vertex = &self.graph[*successor];
+                if *count == 0 && vertex.is_predictable() && vertex.blocker.is_none() && !vertex.is_unannounced {
+                    next_wave.push(*successor);
                 }
             }
             wave = next_wave;
@@ -377,10 +399,12 @@ impl Graph {
         self.index.is_empty()
     }
 
+    /// Whether a step can be done now.
     pub fn is_ready(&self, vertex: StepIdx) -> bool {
         !self.graph[vertex].is_unannounced && self.is_free(vertex)
     }
 
+    /// Whether a step waits for nothing but, at most, its announcement.
     pub fn is_free(&self, vertex: StepIdx) -> bool {
         self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
     }
@@ -396,9 +420,7 @@ impl Graph {
             StepKind::Fence { node } => Reason::Fencing { node: node.clone() },
             StepKind::Probe => Reason::NotProbed { node: before.key.node.clone() },
             StepKind::Notify { .. } => Reason::Told { instance: before.key.instance.clone() },
-            StepKind::Promote => {
-                Reason::After { instance: before.key.instance.clone(), role: Some(hafen_model::Role::Promoted) }
-            }
+            StepKind::Promote => Reason::After { instance: before.key.instance.clone(), role: Some(Role::Promoted) },
             StepKind::Start
             | StepKind::Stop
             | StepKind::Demote

@@ -1,7 +1,7 @@
-//! Decides the fate of each claim: it stays, stops, or is left alone. Then decides what follows for its dependants.
+//! Decides for each claim whether it stays, stops, or is left alone, and then what follows for its dependants.
 //!
-//! Input: the [`PlanContext`] with the *committed* assignment, and the [`OrderEdge`]s. Output: one [`InstanceIntent`] per instance with a
-//! [`ClaimDisposition`] per claim.
+//! Input: the [`PlanContext`] with the *committed* assignment, and the [`OrderEdge`]s. Output: one [`InstanceIntent`] per
+//! instance, with a [`ClaimDisposition`] per claim.
 //!
 //! Rules: a claim stays if it is on its assigned node, has the current parameters and has not failed. When an instance
 //! stops, the instances that require it stop too and start again afterwards. Missing knowledge stops nothing:
@@ -17,10 +17,11 @@ use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
 use crate::place::reasons::reason_for_leaving;
 use hafen_model::{InstanceId, MultipleActive, OrderAction, OrderStrength, Reason, Role};
 use hafen_state::claims::migration::MIGRATION_LEVEL;
-use hafen_state::{AssignedPlacement, ClaimFailure, Phase};
+use hafen_state::{AssignedPlacement, Phase};
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// What is to happen to one instance.
 pub struct InstanceIntent<'a> {
     pub id: &'a InstanceId,
     /// None: the resource is not in the spec any more.
@@ -33,6 +34,7 @@ pub struct InstanceIntent<'a> {
     pub migrates_live: bool,
 }
 
+/// What is to happen to one claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ClaimDisposition {
     Stay,
@@ -49,11 +51,29 @@ pub enum ClaimDisposition {
 pub struct InstanceIntents<'a> {
     pub instances: IndexVec<InstanceIdx, InstanceIntent<'a>>,
     pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
-    /// By resource: some node has not reported yet whether it runs there.
+    /// Some node has not reported yet whether the resource runs there.
     pub is_unprobed: IndexVec<ResourceIdx, bool>,
 }
 
+impl<'a> InstanceIntents<'a> {
+    /// The intents for the instances of one resource.
+    pub fn of_resource(&self, resource: ResourceIdx) -> impl Iterator<Item = &InstanceIntent<'a>> + Clone {
+        self.by_resource[resource].iter().map(|instance| &self.instances[*instance])
+    }
+
+    /// Whether an instance of the resource moves by live migration.
+    pub fn migrates_live(&self, resource: ResourceIdx) -> bool {
+        self.of_resource(resource).any(|intent| intent.migrates_live)
+    }
+}
+
 impl InstanceIntent<'_> {
+    /// Whether one of its claims has the promoted role.
+    pub fn is_promoted(&self) -> bool {
+        self.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted)
+    }
+
+    /// Whether it is assigned the promoted role, and may keep it.
     pub fn wants_promoted(&self) -> bool {
         self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
     }
@@ -62,8 +82,7 @@ impl InstanceIntent<'_> {
     pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
         self.claims.iter().any(|(live_claim, disposition)| {
             let is_kept = match disposition {
-                ClaimDisposition::Stay | ClaimDisposition::Adopt => true,
-                ClaimDisposition::LeaveAlone(_) => true,
+                ClaimDisposition::Stay | ClaimDisposition::Adopt | ClaimDisposition::LeaveAlone(_) => true,
                 ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence => false,
             };
             let claim = live_claim.claim;
@@ -82,30 +101,31 @@ impl InstanceIntent<'_> {
         })
     }
 
+    /// Whether one of its claims stops. A live migration does not count.
     pub fn is_stopping(&self) -> bool {
         !self.migrates_live
             && self.claims.iter().any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_)))
     }
 
     /// Whether it goes on running, but loses the promoted role.
-    fn is_demoted(&self) -> bool {
-        let stays_promoted = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
-            *disposition == ClaimDisposition::Stay && live_claim.claim.role == Role::Promoted
-        };
-        !self.wants_promoted() && self.claims.iter().any(stays_promoted)
+    pub fn is_demoted(&self) -> bool {
+        !self.wants_promoted()
+            && self.claims.iter().any(|(live_claim, disposition)| {
+                *disposition == ClaimDisposition::Stay && live_claim.claim.role == Role::Promoted
+            })
     }
 
     /// The node on which it is to start, again or for the first time.
-    fn start_node(&self) -> Option<NodeIdx> {
+    pub fn start_node(&self) -> Option<NodeIdx> {
         let (node, _) = self.assigned?;
-        let stays_there = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
+        let stays_there = self.claims.iter().any(|(live_claim, disposition)| {
             live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
-        };
-        (!self.claims.iter().any(stays_there)).then_some(node)
+        });
+        if stays_there { None } else { Some(node) }
     }
 
     /// Whether it is unknown what becomes of one of its claims.
-    fn has_unknown_outcome(&self) -> bool {
+    pub fn has_unknown_outcome(&self) -> bool {
         self.claims.iter().any(|(_, disposition)| {
             matches!(
                 disposition,
@@ -115,6 +135,7 @@ impl InstanceIntent<'_> {
     }
 }
 
+/// Decides what is to happen to every instance that has a claim or an assignment.
 pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstanceIntents<'a> {
     let mut intents = collect_intents(ctx);
     decide_dispositions(ctx, orderings, &mut intents);
@@ -137,21 +158,15 @@ fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], inten
     }
 }
 
+/// One intent for each instance with a claim or an assignment. All claims stay so far.
 fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
     let mut instances: IndexVec<InstanceIdx, InstanceIntent<'a>> = IndexVec::default();
-    let new_intent = |id: &'a InstanceId, resource| InstanceIntent {
-        id,
-        resource,
-        claims: Vec::new(),
-        assigned: None,
-        demote_reason: None,
-        migrates_live: false,
-    };
+
     // Both lists are in order of instance, so that one walk merges them.
     let claims = ctx.resources.iter_enumerated().flat_map(|(resource, resource_info)| {
         resource_info.claims.iter().map(move |live_claim| (Some(resource), live_claim))
     });
-    let mut claims: Vec<_> = claims.chain(ctx.orphan_claims.iter().map(|claims| (None, claims))).collect();
+    let mut claims: Vec<_> = claims.chain(ctx.orphan_claims.iter().map(|live_claim| (None, live_claim))).collect();
     if !ctx.orphan_claims.is_empty() {
         claims.sort_by_key(|(_, live_claim)| live_claim.key);
     }
@@ -166,7 +181,14 @@ fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
             (_, Some((id, _))) => (*id, ctx.resource_indexes.get(&id.resource).copied()),
             (None, None) => break,
         };
-        let mut intent = new_intent(id, resource);
+        let mut intent = InstanceIntent {
+            id,
+            resource,
+            claims: Vec::new(),
+            assigned: None,
+            demote_reason: None,
+            migrates_live: false,
+        };
         while let Some((_, live_claim)) = claims.next_if(|(_, live_claim)| &live_claim.key.instance == id) {
             intent.claims.push((*live_claim, ClaimDisposition::Stay));
         }
@@ -212,90 +234,80 @@ fn cancel_ordered_migrations(ctx: &PlanContext<'_>, orderings: &[OrderEdge], int
     if !intents.instances.iter().any(|intent| intent.migrates_live) {
         return;
     }
-    let is_migrating = |intents: &InstanceIntents<'_>, resource: ResourceIdx| {
-        intents.by_resource[resource].iter().any(|instance| intents.instances[*instance].migrates_live)
-    };
     for ordering in orderings {
-        let is_serialized = ordering.strength == OrderStrength::Serialize;
-        for resource in [Some(ordering.then), is_serialized.then_some(ordering.first)].into_iter().flatten() {
-            if is_migrating(intents, resource)
-                && (is_serialized || is_migrating(intents, ordering.first) || !allows_migration(ctx, ordering, intents))
-            {
-                for instance in intents.by_resource[resource].clone() {
-                    intents.instances[instance].migrates_live = false;
-                }
-            }
+        if ordering.strength == OrderStrength::Serialize {
+            cancel_migration(intents, ordering.then);
+            cancel_migration(intents, ordering.first);
+        } else if intents.migrates_live(ordering.then)
+            && (intents.migrates_live(ordering.first) || !allows_migration(ctx, ordering, intents))
+        {
+            cancel_migration(intents, ordering.then);
         }
+    }
+}
+
+fn cancel_migration(intents: &mut InstanceIntents<'_>, resource: ResourceIdx) {
+    for &instance in &intents.by_resource[resource] {
+        intents.instances[instance].migrates_live = false;
     }
 }
 
 /// Whether an instance can migrate live, apart from what it depends on.
 fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
-    let ([(live_claim, ClaimDisposition::Stop(_))], Some((target, _)), Some(resource)) =
-        (intent.claims.as_slice(), intent.assigned, intent.resource)
-    else {
-        return false;
-    };
+    let [(live_claim, ClaimDisposition::Stop(_))] = intent.claims.as_slice() else { return false };
+    let Some((target, _)) = intent.assigned else { return false };
+    let Some(resource) = intent.resource else { return false };
     let resource_info = &ctx.resources[resource];
-    let is_clean = |node: NodeIdx| {
-        ctx.nodes[node].availability == crate::place::nodes::NodeAvailability::Online && !ctx.nodes[node].is_unclean()
-    };
-    // The same rules as in the log (`state::migration`).
-    let is_leased = |node: NodeIdx| ctx.state.is_leased(ctx.nodes[node].id);
-    // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live` allows
-    // it.
+    if resource_info.stop_reason.is_some() || !ctx.is_migratable(resource, live_claim.claim, live_claim.node, target) {
+        return false;
+    }
+    let source_id = ctx.nodes[live_claim.node].id;
+    let target_id = ctx.nodes[target].id;
+    // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live`
+    // allows it.
     let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
-    let is_supported = ctx.quirks.has(Quirk::MigrationAsMove)
-        || ctx.state.feature_level >= MIGRATION_LEVEL
-            && !is_leased(target)
-            && !is_leased(live_claim.node)
-            && is_trusted;
-    resource_info.spec.migratable
-        && is_supported
-        && resource_info.is_managed
-        && resource_info.clone.is_none()
-        && resource_info.stop_reason.is_none()
-        && live_claim.claim.phase == Phase::Running
-        && live_claim.claim.failure.is_none()
-        && ctx.has_current_definition(resource, live_claim.claim)
-        && target != live_claim.node
-        && is_clean(target)
-        && is_clean(live_claim.node)
-        && ctx.state.disks_allow_migration(resource_info.id, ctx.nodes[live_claim.node].id, ctx.nodes[target].id)
+    // `State::apply` grants a migration by the same rules.
+    let is_granted = ctx.state.feature_level >= MIGRATION_LEVEL
+        && !ctx.state.is_leased(target_id)
+        && !ctx.state.is_leased(source_id)
+        && is_trusted;
+    (is_granted || ctx.quirks.has(Quirk::MigrationAsMove))
+        && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)
 }
 
 /// Whether the resource that an instance is ordered after allows it to migrate live. That resource must not move in
 /// another way, and of a clone no copies may stop while others start.
 fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
-    let predecessors = || intents.by_resource[ordering.first].iter().map(|first| &intents.instances[*first]);
-    let starts = |first: &InstanceIntent<'_>| {
-        first.assigned.is_some_and(|(node, _)| {
-            !first.claims.iter().any(|(live_claim, disposition)| {
-                live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
-            })
-        })
-    };
-    let stops = |first: &InstanceIntent<'_>| !first.claims.is_empty() && first.is_stopping();
+    let has_quirk = ctx.quirks.has(Quirk::MigrationAsMove);
     // A promoted copy that changes nodes cannot be on both ends of the migration, where the instance needs it.
-    let is_promoted =
-        |first: &InstanceIntent<'_>| first.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted);
-    let promotes = |first: &InstanceIntent<'_>| first.wants_promoted() && !is_promoted(first);
-    let demotes = |first: &InstanceIntent<'_>| is_promoted(first) && (stops(first) || !first.wants_promoted());
-    if ordering.waits_for_promotion()
+    if !has_quirk
+        && ordering.waits_for_promotion()
         && ordering.is_stacked()
-        && !ctx.quirks.has(Quirk::MigrationAsMove)
-        && predecessors().any(promotes)
-        && predecessors().any(demotes)
+        && promoted_role_moves(intents, ordering.first)
     {
         return false;
     }
-    match ctx.resources[ordering.first].clone {
-        Some(_) => !(predecessors().any(stops) && predecessors().any(starts)),
-        None if ctx.quirks.has(Quirk::MigrationAsMove) => !predecessors().any(|first| stops(first) && starts(first)),
-        None => !predecessors().any(|first| stops(first) || starts(first)),
+    let mut predecessors = intents.of_resource(ordering.first);
+    if ctx.resources[ordering.first].clone.is_some() {
+        let any_stops = predecessors.clone().any(InstanceIntent::is_stopping);
+        let any_starts = predecessors.any(|first| first.start_node().is_some());
+        return !(any_stops && any_starts);
     }
+    if has_quirk {
+        return !predecessors.any(|first| first.is_stopping() && first.start_node().is_some());
+    }
+    !predecessors.any(|first| first.is_stopping() || first.start_node().is_some())
 }
 
+/// Whether one copy of a resource loses the promoted role and another one gets it.
+fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> bool {
+    intents.of_resource(resource).any(|intent| intent.wants_promoted() && !intent.is_promoted())
+        && intents
+            .of_resource(resource)
+            .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.wants_promoted()))
+}
+
+/// Decides about one claim, without regard to what its instance depends on. The first rule that applies wins.
 fn disposition_of<'a>(
     ctx: &PlanContext<'a>,
     orderings: &[OrderEdge],
@@ -303,30 +315,15 @@ fn disposition_of<'a>(
     live_claim: &LiveClaim<'a>,
     placement: &LazyPlacement,
 ) -> ClaimDisposition {
-    let (claim, node_info) = (live_claim.claim, &ctx.nodes[live_claim.node]);
+    let claim = live_claim.claim;
+    let node_info = &ctx.nodes[live_claim.node];
     if node_info.is_unclean() {
         return ClaimDisposition::AwaitEvidence;
     }
-    // If fencing could resolve the failure, the node would be unclean already. So only an operator can resolve it.
+    if let Some(reason) = reason_to_leave_alone(ctx, intent, live_claim) {
+        return ClaimDisposition::LeaveAlone(reason);
+    }
     let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_reset);
-    let is_fixed_by_container = || {
-        ends_with_its_node
-            || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim))
-    };
-    let is_stuck = |failure: &&ClaimFailure| failure.blocked || (failure.fence && !is_fixed_by_container());
-    if let Some(failure) = claim.failure.as_ref().filter(is_stuck) {
-        return ClaimDisposition::LeaveAlone(ctx.blocked_reason(failure, live_claim.node));
-    }
-    let is_managed = match intent.resource {
-        Some(resource) => ctx.resources[resource].is_managed,
-        None => !ctx.state.is_unmanaged_under(ctx.spec, &intent.id.resource, node_info.id),
-    };
-    if !is_managed
-        || node_info.in_maintenance
-        || intent.resource.is_some_and(|resource| ctx.is_frozen_by_maintenance(resource))
-    {
-        return ClaimDisposition::LeaveAlone(Reason::Unmanaged);
-    }
     let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
     let is_multiply_active = ctx.is_multiply_active(resource);
@@ -350,10 +347,10 @@ fn disposition_of<'a>(
         return ClaimDisposition::Stop(reason.clone());
     }
     if let Some(target) = ctx.migration_target(resource) {
-        return match intent.assigned.is_some_and(|(node, _)| node == target) {
-            true => ClaimDisposition::Stay,
-            false => ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() }),
-        };
+        if intent.assigned.is_some_and(|(node, _)| node == target) {
+            return ClaimDisposition::Stay;
+        }
+        return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
     }
     // The claim on the other node is gone, so it is unknown how far the migration got.
     if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationAsMove) {
@@ -403,12 +400,34 @@ fn disposition_of<'a>(
     ctx.file_set_restart_reason(resource, live_claim).map_or(ClaimDisposition::Stay, ClaimDisposition::Stop)
 }
 
+/// Why nothing may be done about a claim: only an operator can resolve its failure, or it is unmanaged.
+fn reason_to_leave_alone(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    live_claim: &LiveClaim<'_>,
+) -> Option<Reason> {
+    let node_info = &ctx.nodes[live_claim.node];
+    if let Some(failure) = &live_claim.claim.failure {
+        let is_fixed_by_container = node_info.remote_access.is_some_and(|access| access.is_reset)
+            || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
+        // If fencing could resolve the failure, the node would be unclean already.
+        if failure.blocked || (failure.fence && !is_fixed_by_container) {
+            return Some(ctx.blocked_reason(failure, live_claim.node));
+        }
+    }
+    let is_managed = match intent.resource {
+        Some(resource) => ctx.resources[resource].is_managed && !ctx.is_frozen_by_maintenance(resource),
+        None => !ctx.state.is_unmanaged_under(ctx.spec, &intent.id.resource, node_info.id),
+    };
+    if is_managed && !node_info.in_maintenance { None } else { Some(Reason::Unmanaged) }
+}
+
 /// Whether the source of a failed migration is about to report if the instance still runs there.
 fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
-    let awaits_check = |live_claim: &LiveClaim<'_>| {
-        !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
-    };
-    !ctx.quirks.has(Quirk::MigrationAsMove) && intent.claims.iter().any(|(live_claim, _)| awaits_check(live_claim))
+    !ctx.quirks.has(Quirk::MigrationAsMove)
+        && intent.claims.iter().any(|(live_claim, _)| {
+            !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
+        })
 }
 
 /// Whether a running instance must wait before it leaves, because the other end of its last migration is still being
@@ -419,40 +438,40 @@ fn waits_for_other_end(
     resource: ResourceIdx,
     live_claim: &LiveClaim<'_>,
 ) -> bool {
-    let other_claims = || intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
+    let mut other_claims = intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
     ctx.resources[resource].can_migrate_live(ctx)
         && live_claim.claim.is_running()
-        && other_claims().next().is_some()
-        && other_claims().all(LiveClaim::is_ending)
+        && other_claims.clone().next().is_some()
+        && other_claims.all(LiveClaim::is_ending)
 }
 
-fn would_be_placed_on<'a>(
-    ctx: &PlanContext<'a>,
+/// Whether the leader is going to assign an instance to this node.
+fn would_be_placed_on(
+    ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
     id: &InstanceId,
     node: NodeIdx,
     placement: &LazyPlacement,
 ) -> bool {
-    let placed_instances = placement.get_or_init(|| {
-        let placer = solve_placement(ctx, orderings, None);
-        let mut placed = BTreeSet::new();
-        for (unit, first_instances) in placer.placements.iter_enumerated() {
-            for member in ctx.members_of_unit(unit) {
-                for instance in first_instances
-                    .iter()
-                    .flatten()
-                    .filter(|instance| instance.running_members > ctx.position_in_unit(member))
-                {
-                    let id = InstanceId { resource: ctx.resources[member].id.clone(), number: instance.number };
-                    placed.extend(instance.node.map(|node| (id, node)));
-                }
-            }
-        }
-        placed
-    });
-    placed_instances.contains(&(id.clone(), node))
+    placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
 }
 
+fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<(InstanceId, NodeIdx)> {
+    let placer = solve_placement(ctx, orderings, None);
+    let mut placed = BTreeSet::new();
+    for (unit, instances) in placer.placements.iter_enumerated() {
+        let members = ctx.members_of_unit(unit);
+        for instance in instances.iter().flatten() {
+            let Some(node) = instance.node else { continue };
+            for &member in members.iter().take(instance.running_members) {
+                placed.insert((ctx.instance_id(member, instance.number), node));
+            }
+        }
+    }
+    placed
+}
+
+/// Why an instance stops on a node that it is not assigned to.
 fn stop_reason(
     ctx: &PlanContext<'_>,
     intent: &InstanceIntent<'_>,
@@ -516,10 +535,7 @@ fn propagate_connection_stop(
 ) -> BTreeSet<ResourceIdx> {
     let mut changed = BTreeSet::new();
     // A guest moves with its container. If the container migrates live, it does not matter how the connection follows.
-    let is_migrating = |container: ResourceIdx| {
-        intents.by_resource[container].iter().any(|instance| intents.instances[*instance].migrates_live)
-    };
-    if ctx.resources[connection].container.is_some_and(is_migrating) {
+    if ctx.resources[connection].container.is_some_and(|container| intents.migrates_live(container)) {
         return changed;
     }
     // If the connection failed and is being restored, the resources on the remote node go on running.
@@ -527,53 +543,47 @@ fn propagate_connection_stop(
     if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
         return changed;
     }
-    if !intents.by_resource[connection].iter().any(|instance| intents.instances[*instance].is_stopping()) {
+    if !intents.of_resource(connection).any(InstanceIntent::is_stopping) {
         return changed;
     }
     let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
     for intent in &mut intents.instances {
-        for (live_claim, disposition) in intent
-            .claims
-            .iter_mut()
-            .filter(|(live_claim, disposition)| live_claim.node == node && *disposition == ClaimDisposition::Stay)
-        {
-            debug_assert_eq!(live_claim.node, node);
-            *disposition = ClaimDisposition::Stop(reason.clone());
-            changed.extend(intent.resource);
+        for (live_claim, disposition) in &mut intent.claims {
+            if live_claim.node == node && *disposition == ClaimDisposition::Stay {
+                *disposition = ClaimDisposition::Stop(reason.clone());
+                changed.extend(intent.resource);
+            }
         }
     }
     changed
 }
 
-/// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the
-/// second.
+/// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
 fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
-    let orders_two_stops = |ordering: &&OrderEdge| {
-        let required = ordering.strength == OrderStrength::Required;
-        required && ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop
-    };
-    for ordering in orderings.iter().filter(orders_two_stops) {
-        let goes_down = |disposition: &ClaimDisposition| {
-            matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence)
-        };
-        let first_intents =
-            intents.by_resource[ordering.first].iter().map(|first_intents| &intents.instances[*first_intents]);
-        if !first_intents.flat_map(|first| &first.claims).any(|(_, disposition)| goes_down(disposition)) {
+    for ordering in orderings {
+        let orders_two_stops = ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop;
+        if ordering.strength != OrderStrength::Required || !orders_two_stops {
             continue;
         }
-        for then in intents.by_resource[ordering.then].clone() {
-            for (_, disposition) in intents.instances[then]
-                .claims
-                .iter_mut()
-                .filter(|(_, disposition)| *disposition == ClaimDisposition::Stay)
-            {
-                *disposition =
-                    ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
+        let first_goes_down = intents
+            .of_resource(ordering.first)
+            .flat_map(|first| &first.claims)
+            .any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence));
+        if !first_goes_down {
+            continue;
+        }
+        for &then in &intents.by_resource[ordering.then] {
+            for (_, disposition) in &mut intents.instances[then].claims {
+                if *disposition == ClaimDisposition::Stay {
+                    *disposition =
+                        ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
+                }
             }
         }
     }
 }
 
+/// Stops or demotes the instances for which none of these alternatives stays up. Returns whether anything changed.
 fn propagate_requirement(
     ctx: &PlanContext<'_>,
     alternatives: &[&OrderEdge],
@@ -581,10 +591,8 @@ fn propagate_requirement(
 ) -> bool {
     let Some(ordering) = alternatives.first() else { return false };
     let gates_promotion = ordering.then_action == OrderAction::Promote;
-    let is_affected = |live_claim: &LiveClaim<'_>, disposition: &ClaimDisposition| {
-        *disposition == ClaimDisposition::Stay && (!gates_promotion || live_claim.claim.role == Role::Promoted)
-    };
-    let (mut unsupported_claims, mut cancelled_migrations) = (Vec::new(), Vec::new());
+    let mut unsupported_claims = Vec::new();
+    let mut cancelled_migrations = Vec::new();
     let mut supports: Option<Vec<RequirementSupport<'_>>> = None;
     for &then in &intents.by_resource[ordering.then] {
         let intent = &intents.instances[then];
@@ -594,12 +602,10 @@ fn propagate_requirement(
         if gates_promotion && intent.demote_reason.is_some() {
             continue;
         }
-        for (claim_index, (live_claim, _)) in intent
-            .claims
-            .iter()
-            .enumerate()
-            .filter(|(_, (live_claim, disposition))| is_affected(live_claim, disposition))
-        {
+        for (claim_index, (live_claim, disposition)) in intent.claims.iter().enumerate() {
+            if *disposition != ClaimDisposition::Stay || (gates_promotion && live_claim.claim.role != Role::Promoted) {
+                continue;
+            }
             let supports = supports.get_or_insert_with(|| {
                 alternatives.iter().map(|ordering| RequirementSupport::new(ctx, ordering, intents)).collect()
             });
@@ -629,7 +635,7 @@ fn propagate_requirement(
     !unsupported_claims.is_empty() || !cancelled_migrations.is_empty()
 }
 
-/// Whether the `first` resource of a link goes on running for the instances of `then`. Computed once for all of these.
+/// Whether the `first` resource of an order goes on running for the instances of `then`. Computed once for all of these.
 struct RequirementSupport<'l> {
     predecessors: PredecessorIndex<'l>,
     needs_promoted: bool,
@@ -637,12 +643,13 @@ struct RequirementSupport<'l> {
     is_unprobed: bool,
     /// Covers all instances of `first`; None: each instance of `then` depends only on the ones that it is paired with.
     shared_summary: Option<PredecessorSummary>,
-    /// Nodes on which an instance of `first` stops; with `outline`, starts.
+    /// If an uncloned resource needs a clone: the nodes on which a copy stops or, for Pacemaker, starts.
     changing_nodes: BTreeSet<NodeIdx>,
     clone_needs_clone: bool,
 }
 
 /// What certain instances of `first` are about to do.
+#[derive(Default)]
 struct PredecessorSummary {
     any_unknown: bool,
     any_stopping: bool,
@@ -655,27 +662,29 @@ impl<'l> RequirementSupport<'l> {
     fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
         let predecessors = PredecessorIndex::new(ordering, intents);
         let needs_promoted = ordering.waits_for_promotion();
-        let shared_summary = (ordering.pairing == InstancePairing::All)
-            .then(|| PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
+        let mut shared_summary = None;
+        if ordering.pairing == InstancePairing::All {
+            shared_summary =
+                Some(PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
+        }
         let needs_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
         let then_is_clone = ctx.resources[ordering.then].clone.is_some();
-        let primitive_needs_clone = needs_clone && !then_is_clone;
-        let first_instances = || intents.by_resource[ordering.first].iter().map(|first| &intents.instances[*first]);
-        let stops = |first: &&InstanceIntent<'_>| first.is_stopping() || (needs_promoted && !first.stays_up(ctx, true));
-        let claimed_nodes =
-            |first: &InstanceIntent<'_>| first.claims.iter().map(|(live_claim, _)| live_claim.node).collect::<Vec<_>>();
-        let changing_nodes = match primitive_needs_clone && !needs_promoted {
-            false => BTreeSet::new(),
-            true if ctx.quirks.has(Quirk::RestartPropagation) => {
-                first_instances().filter_map(InstanceIntent::start_node).collect()
+        let mut changing_nodes = BTreeSet::new();
+        if needs_clone && !then_is_clone && !needs_promoted {
+            for first in intents.of_resource(ordering.first) {
+                if ctx.quirks.has(Quirk::RestartPropagation) {
+                    changing_nodes.extend(first.start_node());
+                } else if first.is_stopping() {
+                    changing_nodes.extend(first.claims.iter().map(|(live_claim, _)| live_claim.node));
+                }
             }
-            true => first_instances().filter(stops).flat_map(claimed_nodes).collect(),
-        };
+        }
         let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::NothingIsUnknown);
         let clone_needs_clone = needs_clone && then_is_clone;
         Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
     }
 
+    /// Whether instance `then` may go on running on this node.
     fn is_supported(
         &self,
         ctx: &PlanContext<'_>,
@@ -718,35 +727,22 @@ impl PredecessorSummary {
         predecessors: &[InstanceIdx],
         needs_promoted: bool,
     ) -> Self {
-        let any_predecessor = |predicate: &dyn Fn(&InstanceIntent<'_>) -> bool| {
-            predecessors.iter().any(|first| predicate(&intents.instances[*first]))
-        };
-        let stays_up = |first: &InstanceIntent<'_>| {
-            first.stays_up(ctx, needs_promoted) || (first.migrates_live && !needs_promoted)
-        };
-        let is_up_or_assigned = |first: &&InstanceIdx| {
-            stays_up(&intents.instances[**first]) || intents.instances[**first].assigned.is_some()
-        };
-        Self {
-            // For Pacemaker nothing is unknown: a stuck instance that failed does not run, and a lost node
-            // is gone.
-            any_unknown: !ctx.quirks.has(Quirk::NothingIsUnknown)
-                && any_predecessor(&|first| first.has_unknown_outcome()),
-            any_stopping: any_predecessor(&|first| first.is_stopping() || (needs_promoted && first.is_demoted())),
-            any_restarting: any_predecessor(
-                &|first| match (ctx.quirks.has(Quirk::RestartPropagation), needs_promoted) {
-                    (true, false) => first.start_node().is_some(),
-                    (true, true) => first.is_stopping() && first.wants_promoted(),
-                    (false, _) => first.is_stopping() && first.assigned.is_some(),
-                },
-            ),
-            any_stays_up: any_predecessor(&stays_up),
-            up_or_assigned_count: predecessors.iter().filter(is_up_or_assigned).count(),
+        let mut summary = Self::default();
+        for &first in predecessors {
+            let intent = &intents.instances[first];
+            let stays_up = intent.stays_up(ctx, needs_promoted) || (intent.migrates_live && !needs_promoted);
+            // For Pacemaker, a stuck instance that failed does not run, and a lost node is gone.
+            summary.any_unknown |= intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::NothingIsUnknown);
+            summary.any_stopping |= intent.is_stopping() || (needs_promoted && intent.is_demoted());
+            summary.any_restarting |= is_restarting(ctx, intent, needs_promoted);
+            summary.any_stays_up |= stays_up;
+            summary.up_or_assigned_count += usize::from(stays_up || intent.assigned.is_some());
         }
+        summary
     }
 }
 
-/// The instances of a link's `first`, by the instance of `then` that depends on them.
+/// The instances of an order's `first`, by the instance of `then` that depends on them.
 pub struct PredecessorIndex<'l> {
     ordering: &'l OrderEdge,
     /// By node: the copies on it. Filled only for `InstancePairing::SameNode`.
@@ -756,9 +752,10 @@ pub struct PredecessorIndex<'l> {
 impl<'l> PredecessorIndex<'l> {
     pub fn new(ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
         let mut by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
-        let paired =
-            intents.by_resource[ordering.first].iter().filter(|_| ordering.pairing == InstancePairing::SameNode);
-        for &first in paired {
+        if ordering.pairing != InstancePairing::SameNode {
+            return Self { ordering, by_node };
+        }
+        for &first in &intents.by_resource[ordering.first] {
             let intent = &intents.instances[first];
             let claimed_nodes = intent.claims.iter().map(|(live_claim, _)| live_claim.node);
             for node in claimed_nodes.chain(intent.assigned.map(|(node, _)| node)) {
@@ -789,5 +786,16 @@ impl<'l> PredecessorIndex<'l> {
                 &candidates[start..start + count]
             }
         }
+    }
+}
+
+/// Whether an instance restarts, as far as its dependants are concerned. For Pacemaker, a first start counts too.
+fn is_restarting(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>, needs_promoted: bool) -> bool {
+    if !ctx.quirks.has(Quirk::RestartPropagation) {
+        intent.is_stopping() && intent.assigned.is_some()
+    } else if needs_promoted {
+        intent.is_stopping() && intent.wants_promoted()
+    } else {
+        intent.start_node().is_some()
     }
 }

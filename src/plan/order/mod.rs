@@ -1,8 +1,8 @@
 //! `order`: which actions are missing, and which comes before which.
 //!
-//! Input: spec and committed state. Output: a [`Graph`]. The steps: what each claim needs (`want`) → actions
-//! ([`StepGraphBuilder::add_steps`]) → edges: on one instance, limits, probes and fencing, order constraints, ordered clones,
-//! serialised pairs, notices → verdicts.
+//! Input: spec and committed state. Output: a [`Graph`]. The stages: what happens to each claim (`intents`) → steps
+//! → edges: within one instance, limits, probes and fencing, order constraints, ordered clones, serialised pairs,
+//! notices → verdicts.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
 //! every mandatory predecessor that is going to start, and is blocked if one neither runs nor is going to.
@@ -30,25 +30,32 @@ use crate::place::nodes::NodeAvailability;
 use crate::place::order_edges::order_edges;
 use crate::place::score::{ScoreSource, visit_score_parts};
 use hafen_model::{ActionKind, AgentRef, InstanceId, MultipleActive, OrderStrength, Reason, Role, Spec};
-use hafen_state::{ClaimKey, Phase, SECTIONS_LEVEL, State};
+use hafen_state::{Claim, ClaimKey, FailureKind, Phase, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), true)
+    build_graph(&PlanContext::new(spec, state), Notices::Plan)
 }
 
 /// Like [`order`], but without notices to other copies of a clone. For predictions, and for a node that acts alone.
 pub fn order_without_notices(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), false)
+    build_graph(&PlanContext::new(spec, state), Notices::Omit)
 }
 
-/// Like [`order_without_notices`], for a world that is indexed already.
+/// Like [`order_without_notices`], for an input that is indexed already.
 pub fn order_with_context(ctx: &PlanContext<'_>) -> Graph {
-    build_graph(ctx, false)
+    build_graph(ctx, Notices::Omit)
 }
 
-fn build_graph(ctx: &PlanContext<'_>, with_notices: bool) -> Graph {
+/// Whether the copies of clones with `notify` are notified of operations.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Notices {
+    Plan,
+    Omit,
+}
+
+fn build_graph(ctx: &PlanContext<'_>, notices: Notices) -> Graph {
     let orderings = order_edges(ctx);
     let intents = decide_intents(ctx, &orderings);
     let mut builder = StepGraphBuilder {
@@ -76,7 +83,7 @@ fn build_graph(ctx: &PlanContext<'_>, with_notices: bool) -> Graph {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
     builder.add_soft_edges(&soft_edges);
-    if with_notices {
+    if notices == Notices::Plan {
         builder.add_notice_edges();
     }
     builder.graph.graph.dedup_edges();
@@ -93,19 +100,20 @@ struct InstanceStep {
     vertex: StepIdx,
 }
 
+/// A graph under construction, with indexes of its steps.
 struct StepGraphBuilder<'w, 'a> {
     ctx: &'w PlanContext<'a>,
     intents: &'w InstanceIntents<'a>,
     graph: Graph,
     instance_steps: IndexVec<InstanceStepIdx, InstanceStep>,
-    /// Actions by resource (`of`) and by instance (`of_inst`), as indexes into `made`.
     steps_by_resource: IndexVec<ResourceIdx, Vec<InstanceStepIdx>>,
     steps_by_instance: IndexVec<InstanceIdx, Vec<InstanceStepIdx>>,
-    /// Probes by resource: node and vertex, in order of node.
+    /// The probes of each resource, in order of node.
     probes_by_resource: IndexVec<ResourceIdx, Vec<(NodeIdx, StepIdx)>>,
 }
 
 impl StepGraphBuilder<'_, '_> {
+    /// Adds the probes that are missing, and the steps of every instance.
     fn add_steps(&mut self) {
         let ctx = self.ctx;
         for resource in ctx.resources.indexes() {
@@ -148,9 +156,11 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
+    /// Adds the steps of an instance that stays: what it has begun, a reload, or a change of its role.
     fn add_steps_to_stay(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
-        let (is_promoted, phase) = (live_claim.claim.role == Role::Promoted, live_claim.claim.phase);
+        let is_promoted = live_claim.claim.role == Role::Promoted;
+        let phase = live_claim.claim.phase;
         let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         // The definition changed, but the agent can take the change over with a reload. Plan nothing else until that is
         // done.
@@ -171,20 +181,12 @@ impl StepGraphBuilder<'_, '_> {
         if phase == Phase::Demoting {
             self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason.clone(), true);
         }
-        match (intent.wants_promoted(), is_promoted) {
-            (true, false) | (true, true) if phase == Phase::Demoting => {
-                self.add_step(StepKind::Promote, instance, live_claim.node, reason, false);
+        if intent.wants_promoted() {
+            if !is_promoted || phase == Phase::Demoting {
+                self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting);
             }
-            (true, false) => {
-                self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting)
-            }
-            (false, _) if phase == Phase::Promoting => {
-                self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false)
-            }
-            (false, true) if phase == Phase::Running => {
-                self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false)
-            }
-            (true, true) | (false, _) => {}
+        } else if phase == Phase::Promoting || (is_promoted && phase == Phase::Running) {
+            self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false);
         }
         // The instance is demoted because something that it needs goes away. Promote it again once that is back.
         let must_repromote = intent.demote_reason.is_some()
@@ -196,32 +198,20 @@ impl StepGraphBuilder<'_, '_> {
 
     fn add_stop_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
         let claim = live_claim.claim;
-        // The stop settles a failed claim. Demote first only if the instance is promoted and still runs.
-        let can_demote = claim.failure.as_ref().is_none_or(|failure| {
-            failure.action == hafen_model::ActionKind::Monitor && failure.kind != hafen_state::FailureKind::Died
-        });
-        // The demotion of a unit would be a restart, just before its stop.
-        let claimed_definition = self
-            .ctx
-            .state
-            .definitions
-            .get(&claim.definition)
-            .filter(|_| !self.ctx.quirks.has(Quirk::IgnoresStartDefinition));
-        let can_demote = can_demote
-            && !claimed_definition.is_some_and(|claimed_definition| {
-                matches!(claimed_definition.resource.agent, AgentRef::Systemd { .. })
-            });
-        let is_promoted = claim.role == Role::Promoted || claim.phase == Phase::Promoting;
+
         match claim.phase {
             Phase::Stopping => {
                 let retry_reason = self.pending_cleanup_failure(live_claim);
                 self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), retry_reason.is_none());
-                let key = (StepKind::Stop, live_claim.key.clone());
-                if let (Some(reason), Some(vertex)) = (retry_reason, self.graph.index.get(&key).copied()) {
+                if let Some(reason) = retry_reason
+                    && let Some(vertex) = self.stop_step_of(live_claim.key)
+                {
                     self.block_step(vertex, Verdict::Blocked(reason));
                 }
             }
-            Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading if is_promoted && can_demote => {
+            Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading
+                if self.must_demote_before_stop(claim) =>
+            {
                 self.add_step(
                     StepKind::Demote,
                     instance,
@@ -244,10 +234,25 @@ impl StepGraphBuilder<'_, '_> {
                 for (source, disposition) in
                     self.intents.instances[instance].claims.iter().filter(|(other, _)| other.node != live_claim.node)
                 {
-                    self.wait_for_source(instance, StepKind::Stop, live_claim.node, (source.node, Some(disposition)));
+                    self.wait_for_source(instance, StepKind::Stop, live_claim.node, source.node, Some(disposition));
                 }
             }
         }
+    }
+
+    fn must_demote_before_stop(&self, claim: &Claim) -> bool {
+        // The stop ends a failed claim anyway, so demote first only if the instance still runs.
+        let still_runs = claim
+            .failure
+            .as_ref()
+            .is_none_or(|failure| failure.action == ActionKind::Monitor && failure.kind != FailureKind::Died);
+        // The demotion of a systemd unit would be a restart, just before its stop.
+        let claimed_definition = self.ctx.state.definitions.get(&claim.definition);
+        let is_systemd_unit =
+            claimed_definition.is_some_and(|definition| matches!(definition.resource.agent, AgentRef::Systemd { .. }));
+        claim.may_be_promoted()
+            && still_runs
+            && (!is_systemd_unit || self.ctx.quirks.has(Quirk::IgnoresStartDefinition))
     }
 
     /// The failure to report while a failed cleanup after a migration waits for its next try.
@@ -257,8 +262,10 @@ impl StepGraphBuilder<'_, '_> {
         let awaits_retry = live_claim.claim.is_migration_cleanup()
             && record.retry_ms > state.now_ms
             && !self.ctx.quirks.has(Quirk::MigrationAsMove);
-        let failure =
-            live_claim.claim.failure.as_ref().filter(|_| awaits_retry && state.feature_level >= SECTIONS_LEVEL)?;
+        if !awaits_retry || state.feature_level < SECTIONS_LEVEL {
+            return None;
+        }
+        let failure = live_claim.claim.failure.as_ref()?;
         Some(Reason::FailedBlocked { what: failure.text.clone() })
     }
 
@@ -289,8 +296,8 @@ impl StepGraphBuilder<'_, '_> {
                 let has_left = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
                 self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left);
                 let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
-                if let Some(node) = source.filter(|_| !has_left) {
-                    self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, (node, None));
+                if !has_left && let Some(node) = source {
+                    self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
                 }
             }
             // The source waits for the target.
@@ -312,13 +319,10 @@ impl StepGraphBuilder<'_, '_> {
         instance: InstanceIdx,
         kind: StepKind,
         node: NodeIdx,
-        (source, disposition): (NodeIdx, Option<&ClaimDisposition>),
+        source: NodeIdx,
+        disposition: Option<&ClaimDisposition>,
     ) {
-        let steps = self.steps_by_instance[instance].iter().map(|steps| &self.instance_steps[*steps]);
-        let Some(vertex) = steps.filter(|step| step.kind == kind && step.node == node).map(|step| step.vertex).next()
-        else {
-            return;
-        };
+        let Some(vertex) = self.find_step(instance, &kind, node) else { return };
         if self.ctx.nodes[source].availability != NodeAvailability::Online
             || matches!(disposition, Some(ClaimDisposition::AwaitEvidence))
         {
@@ -328,9 +332,10 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
+    /// Adds the start on the assigned node, and the promotion there, unless the instance already runs.
     fn add_start_steps(&mut self, instance: InstanceIdx) {
         let intent = &self.intents.instances[instance];
-        // With `outline`, plan a stop and a start; `transition` combines them into a migration.
+        // In a preview, plan a stop and a start; `transition` combines them into a migration.
         if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
             return;
         }
@@ -351,11 +356,10 @@ impl StepGraphBuilder<'_, '_> {
             ) => false,
         };
         // Do not start the instance while it stays on another node, or was found there.
-        let stays_elsewhere = |(live_claim, disposition): &(LiveClaim<'_>, ClaimDisposition)| {
-            live_claim.node != node && *disposition == ClaimDisposition::Stay
-        };
-        let runs_elsewhere =
-            intent.claims.iter().any(|claim| claim.1 == ClaimDisposition::Adopt || stays_elsewhere(claim));
+        let runs_elsewhere = intent.claims.iter().any(|(live_claim, disposition)| {
+            *disposition == ClaimDisposition::Adopt
+                || (live_claim.node != node && *disposition == ClaimDisposition::Stay)
+        });
         if !should_start
             || runs_elsewhere
             || !resource_info.is_managed
@@ -385,29 +389,34 @@ impl StepGraphBuilder<'_, '_> {
         is_banned
     }
 
+    /// Orders the steps of each instance among themselves.
     fn add_instance_edges(&mut self) {
         for instance in self.steps_by_instance.indexes() {
-            for a in self.steps_by_instance[instance].clone() {
-                for b in self.steps_by_instance[instance].clone() {
-                    let (a, b) = (&self.instance_steps[a], &self.instance_steps[b]);
-                    let is_same_node = a.node == b.node;
-                    let must_precede = match (&a.kind, &b.kind) {
+            for earlier in self.steps_by_instance[instance].clone() {
+                for later in self.steps_by_instance[instance].clone() {
+                    let earlier = &self.instance_steps[earlier];
+                    let later = &self.instance_steps[later];
+                    let is_same_node = earlier.node == later.node;
+                    let must_precede = match (&earlier.kind, &later.kind) {
                         (StepKind::Demote, StepKind::Stop) => is_same_node,
                         (StepKind::Start | StepKind::Demote, StepKind::Promote) => is_same_node,
                         // An instance must stop on all nodes before it starts again.
                         (StepKind::Stop, StepKind::Start) => true,
                         (StepKind::MigrateTo, StepKind::MigrateFrom) => true,
-                        (StepKind::Stop, StepKind::Stop) => !is_same_node && self.is_arriving(b.instance, b.node),
+                        (StepKind::Stop, StepKind::Stop) => {
+                            !is_same_node && self.is_arriving(later.instance, later.node)
+                        }
                         (_, _) => false,
                     };
                     if must_precede {
-                        self.add_required_edge(a.vertex, b.vertex);
+                        self.add_required_edge(earlier.vertex, later.vertex);
                     }
                 }
             }
         }
     }
 
+    /// Gives each instance the verdict of its most advanced step, or else that of its claims.
     fn set_verdicts(&mut self) {
         let mut verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
         for intent in &self.intents.instances {
@@ -446,20 +455,22 @@ impl StepGraphBuilder<'_, '_> {
     fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> Verdict {
         let node_info = &self.ctx.nodes[node];
         let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
-        match (is_managed, node_info.availability) {
-            (false, _) => Verdict::Blocked(Reason::Unmanaged),
-            (true, NodeAvailability::Online) => Verdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
-            (true, NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent) => {
+        if !is_managed {
+            return Verdict::Blocked(Reason::Unmanaged);
+        }
+        match node_info.availability {
+            NodeAvailability::Online => Verdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
+            NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent => {
                 Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() })
             }
         }
     }
 
+    /// Adds a step, unless it exists or its node is not online. `is_running`: the node has already begun it.
     fn add_step(&mut self, kind: StepKind, instance: InstanceIdx, node: NodeIdx, reason: Reason, is_running: bool) {
-        let exists = self.steps_by_instance[instance].iter().any(|step_index| {
-            self.instance_steps[*step_index].kind == kind && self.instance_steps[*step_index].node == node
-        });
-        if exists || self.ctx.nodes[node].availability != NodeAvailability::Online {
+        if self.find_step(instance, &kind, node).is_some()
+            || self.ctx.nodes[node].availability != NodeAvailability::Online
+        {
             return;
         }
         let key =
@@ -472,6 +483,12 @@ impl StepGraphBuilder<'_, '_> {
         self.steps_by_instance[instance].push(step);
     }
 
+    fn find_step(&self, instance: InstanceIdx, kind: &StepKind, node: NodeIdx) -> Option<StepIdx> {
+        let mut steps = self.steps_by_instance[instance].iter().map(|step| &self.instance_steps[*step]);
+        Some(steps.find(|step| step.kind == *kind && step.node == node)?.vertex)
+    }
+
+    /// The vertex of a step. Adds it if it is new.
     fn ensure_vertex(&mut self, kind: StepKind, key: ClaimKey, reason: Reason, is_running: bool) -> StepIdx {
         if let Some(vertex) = self.graph.index.get(&(kind.clone(), key.clone())) {
             return *vertex;
@@ -493,24 +510,25 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
+    /// Records why a step cannot be done. The first obstacle is kept.
     fn block_step(&mut self, step: StepIdx, verdict: Verdict) {
         let vertex = &mut self.graph.graph[step];
         if !vertex.is_running {
             match &vertex.blocker {
-                // Any other obstacle says more than this one.
+                // Any other obstacle is more informative than a limit of this version.
                 None | Some(Verdict::Blocked(Reason::NotInThisVersion { .. })) => vertex.blocker = Some(verdict),
                 Some(_) => {}
             }
         }
     }
 
+    fn stop_step_of(&self, key: &ClaimKey) -> Option<StepIdx> {
+        self.graph.index.get(&(StepKind::Stop, key.clone())).copied()
+    }
+
     fn steps_of(&self, resource: ResourceIdx) -> Vec<InstanceStep> {
         self.steps_by_resource[resource].iter().map(|step_index| self.instance_steps[*step_index].clone()).collect()
     }
-}
-
-fn may_be_promoted(live_claim: &LiveClaim<'_>) -> bool {
-    live_claim.claim.role == Role::Promoted || live_claim.claim.phase == Phase::Promoting
 }
 
 /// Sorts the verdicts of one instance's steps. A step that can be done now says most about the instance.

@@ -9,7 +9,6 @@ use crate::order::StepGraphBuilder;
 use crate::order::graph::{EdgeStrength, StepKind};
 use crate::order::soft_edges::SoftEdge;
 use hafen_model::{AgentRef, Reason};
-use hafen_state::ClaimKey;
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
@@ -26,24 +25,20 @@ impl StepGraphBuilder<'_, '_> {
         }
         for live_claim in &ctx.orphan_claims {
             let Some(claimed_definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { continue };
-            let is_same_service = |resource: &ResourceIdx| {
-                ctx.spec.is_same_service(&claimed_definition.resource, ctx.resources[*resource].spec)
-            };
+
             let mut waiting_steps: Vec<StepIdx> = Vec::new();
-            for &resource in by_agent
-                .get(&claimed_definition.resource.agent)
-                .into_iter()
-                .flatten()
-                .filter(|resource| is_same_service(resource))
-            {
+            for &resource in by_agent.get(&claimed_definition.resource.agent).into_iter().flatten() {
+                if !ctx.spec.is_same_service(&claimed_definition.resource, ctx.resources[resource].spec) {
+                    continue;
+                }
                 let steps = self.steps_by_resource[resource].iter().map(|step| &self.instance_steps[*step]);
                 waiting_steps.extend(steps.filter(|step| step.kind == StepKind::Start).map(|step| step.vertex));
                 waiting_steps.extend(self.probes_by_resource[resource].iter().map(|(_, probe)| *probe));
             }
             for waiting_step in waiting_steps {
                 let old_name = live_claim.key.instance.resource.clone();
-                match self.graph.index.get(&(StepKind::Stop, live_claim.key.clone())) {
-                    Some(stop) => self.add_required_edge(*stop, waiting_step),
+                match self.stop_step_of(live_claim.key) {
+                    Some(stop) => self.add_required_edge(stop, waiting_step),
                     None => self.block_step(waiting_step, Verdict::Wait(Reason::SameAs { old: old_name })),
                 }
             }
@@ -51,26 +46,32 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Resources that are not in git any more stop in the reverse of the order in which they started. Orders of
-    /// different commits may contradict each other, so these are only wishes: no stop may wait forever.
+    /// different commits may contradict each other, so these edges are soft: no stop may wait forever.
     pub(super) fn orphan_stop_edges(&self) -> Vec<SoftEdge> {
         let mut soft_edges = Vec::new();
         if self.ctx.orphan_claims.is_empty() {
             return soft_edges;
         }
         let state = self.ctx.state;
-        let is_in_spec = |key: &ClaimKey| self.ctx.resource_indexes.contains_key(&key.instance.resource);
-        let stop_step_of = |key: &ClaimKey| self.graph.index.get(&(StepKind::Stop, key.clone())).copied();
         for (then, claim) in &state.claims {
-            let Some(before) = stop_step_of(then) else { continue };
+            let Some(before) = self.stop_step_of(then) else { continue };
             for instance in &claim.after {
-                let required_claims = state.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance);
-                for (first, _) in required_claims.filter(|(first, _)| !is_in_spec(then) || !is_in_spec(first)) {
-                    soft_edges.extend(stop_step_of(first).map(|after| SoftEdge {
-                        before,
-                        after,
-                        strength: EdgeStrength::Required,
-                        is_reversible: false,
-                    }));
+                let both_in_spec =
+                    [&then.instance, instance].iter().all(|id| self.ctx.resource_indexes.contains_key(&id.resource));
+                if both_in_spec {
+                    continue;
+                }
+                for (first, _) in state.claims_of(&instance.resource) {
+                    if &first.instance == instance
+                        && let Some(after) = self.stop_step_of(first)
+                    {
+                        soft_edges.push(SoftEdge {
+                            before,
+                            after,
+                            strength: EdgeStrength::Required,
+                            is_reversible: false,
+                        });
+                    }
                 }
             }
         }

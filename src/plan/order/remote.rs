@@ -7,7 +7,6 @@ use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
 use crate::order::graph::StepKind;
 use crate::pacemaker::remote::RemoteAccess;
-use hafen_state::ClaimKey;
 
 impl StepGraphBuilder<'_, '_> {
     pub(super) fn add_remote_edges(&mut self) {
@@ -17,25 +16,28 @@ impl StepGraphBuilder<'_, '_> {
         for step in self.instance_steps.clone() {
             let Some(access) = self.ctx.nodes[step.node].remote_access else { continue };
             let is_start_or_promote = matches!(step.kind, StepKind::Start | StepKind::Promote);
-            let reset_container = access.container.filter(|_| access.is_reset && !is_start_or_promote);
-            if let Some(container) = reset_container {
+            if access.is_reset
+                && !is_start_or_promote
+                && let Some(container) = access.container
+            {
                 self.wait_for_container_stop(container, step.vertex);
                 continue;
             }
             for (kind, connection) in self.connection_steps(step.node, access) {
-                match (is_start_or_promote, kind) {
-                    (true, StepKind::Start) => self.add_required_edge(connection, step.vertex),
-                    (false, StepKind::Stop) => self.add_required_edge(step.vertex, connection),
-                    (_, _) => {}
+                if is_start_or_promote && kind == StepKind::Start {
+                    self.add_required_edge(connection, step.vertex);
+                } else if !is_start_or_promote && kind == StepKind::Stop {
+                    self.add_required_edge(step.vertex, connection);
                 }
             }
         }
         for resource in self.probes_by_resource.indexes() {
             for (node, probe) in self.probes_by_resource[resource].clone() {
                 let Some(access) = self.ctx.nodes[node].remote_access else { continue };
-                for (_, connection) in self.connection_steps(node, access).filter(|(kind, _)| *kind == StepKind::Start)
-                {
-                    self.add_required_edge(connection, probe);
+                for (kind, connection) in self.connection_steps(node, access) {
+                    if kind == StepKind::Start {
+                        self.add_required_edge(connection, probe);
+                    }
                 }
             }
         }
@@ -55,28 +57,13 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// The start and stop steps of a node's connection.
-    fn connection_steps(
-        &self,
-        node: NodeIdx,
-        access: RemoteAccess,
-    ) -> impl Iterator<Item = (StepKind, StepIdx)> + use<> {
-        let steps: Vec<(StepKind, StepIdx)> = match access.connection {
-            Some(connection) => self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect(),
-            None => {
-                let document = self.ctx.nodes[node].document;
-                let name = document.and_then(|document| document.connection.as_ref());
-                let connection_claims =
-                    self.ctx.orphan_claims.iter().filter(|live_claim| Some(&live_claim.key.instance.resource) == name);
-                let key_of = |live_claim: &crate::place::context::LiveClaim<'_>| ClaimKey {
-                    instance: live_claim.key.instance.clone(),
-                    node: live_claim.key.node.clone(),
-                };
-                connection_claims
-                    .filter_map(|live_claim| self.graph.index.get(&(StepKind::Stop, key_of(live_claim))))
-                    .map(|vertex| (StepKind::Stop, *vertex))
-                    .collect()
-            }
-        };
-        steps.into_iter()
+    fn connection_steps(&self, node: NodeIdx, access: RemoteAccess) -> Vec<(StepKind, StepIdx)> {
+        if let Some(connection) = access.connection {
+            return self.steps_of(connection).into_iter().map(|step| (step.kind, step.vertex)).collect();
+        }
+        // The connection was removed from the spec, so it can only stop.
+        let name = self.ctx.nodes[node].document.and_then(|document| document.connection.as_ref());
+        let claims = self.ctx.orphan_claims.iter().filter(|live_claim| Some(&live_claim.key.instance.resource) == name);
+        claims.filter_map(|live_claim| Some((StepKind::Stop, self.stop_step_of(live_claim.key)?))).collect()
     }
 }

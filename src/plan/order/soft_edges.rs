@@ -1,13 +1,13 @@
 //! Adds edges that must not form a cycle. Two serialised steps may run in either order. Old commits may put stops in
 //! contradictory orders, and then no stop may wait forever.
 //!
-//! Input: the graph so far, and the wishes. Output: an edge for every wish, reversed or left out if it contradicts the
-//! rest. The module sorts all steps so that every existing edge is kept, and as many wishes as it can. Edges that
-//! follow one sorted order cannot form a cycle, so no search for paths is needed.
+//! Input: the graph so far, and the [`SoftEdge`]s. Output: an edge for each of them, reversed or left out if it
+//! contradicts the rest. The module sorts all steps so that every existing edge is kept, and as many soft edges as it
+//! can. Edges that follow one sorted order cannot form a cycle, so no search for paths is needed.
 
 use crate::index::{IndexVec, StepIdx};
 use crate::order::StepGraphBuilder;
-use crate::order::graph::EdgeStrength;
+use crate::order::graph::{EdgeStrength, StepGraph};
 use std::collections::BTreeSet;
 
 /// An edge that is wanted, but not required.
@@ -36,8 +36,8 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The position of every vertex in one order of all steps.
     ///
-    /// A vertex comes after everything that must precede it and, if possible, after everything that wishes put before
-    /// it. Running steps come early. Vertices in a cycle of existing edges come last.
+    /// A vertex comes after everything that must precede it and, if possible, after its predecessors by soft edges.
+    /// Running steps come early. Vertices in a cycle of existing edges come last.
     fn topological_ranks(&self, soft_edges: &[SoftEdge]) -> IndexVec<StepIdx, usize> {
         let graph = &self.graph.graph;
         let vertex_count = graph.vertices().count();
@@ -45,40 +45,54 @@ impl StepGraphBuilder<'_, '_> {
         let mut soft_in_degree = IndexVec::filled(0_usize, vertex_count);
         let mut hard_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
         let mut soft_successors: IndexVec<StepIdx, Vec<StepIdx>> = IndexVec::filled(Vec::new(), vertex_count);
-        for after in graph.vertices() {
-            hard_in_degree[after] = graph.predecessors(after).count();
-            graph.predecessors(after).for_each(|(before, _)| hard_successors[before].push(after));
+        for (before, after) in graph.edges() {
+            hard_in_degree[after] += 1;
+            hard_successors[before].push(after);
         }
         for edge in soft_edges {
             soft_in_degree[edge.after] += 1;
             soft_successors[edge.before].push(edge.after);
         }
-        let sort_key = |vertex: StepIdx, soft_in_degree: usize| (soft_in_degree > 0, !graph[vertex].is_running, vertex);
+
         let mut ready: BTreeSet<_> = graph
             .vertices()
-            .filter(|vertex| hard_in_degree[vertex] == 0)
-            .map(|vertex| sort_key(vertex, soft_in_degree[vertex]))
+            .filter(|vertex| hard_in_degree[*vertex] == 0)
+            .map(|vertex| ReadyVertex::new(graph, vertex, soft_in_degree[vertex]))
             .collect();
         let mut ranks = IndexVec::filled(usize::MAX, vertex_count);
         let mut next_rank = 0;
-        while let Some((_, _, vertex)) = ready.pop_first() {
+        while let Some(ReadyVertex { vertex, .. }) = ready.pop_first() {
             ranks[vertex] = next_rank;
             next_rank += 1;
             for &after in &soft_successors[vertex] {
                 let remaining = &mut soft_in_degree[after];
-                let was_ready = ready.remove(&sort_key(after, *remaining));
+                let was_ready = ready.remove(&ReadyVertex::new(graph, after, *remaining));
                 *remaining -= 1;
                 if was_ready {
-                    ready.insert(sort_key(after, *remaining));
+                    ready.insert(ReadyVertex::new(graph, after, *remaining));
                 }
             }
             for &after in &hard_successors[vertex] {
                 hard_in_degree[after] -= 1;
                 if hard_in_degree[after] == 0 {
-                    ready.insert(sort_key(after, soft_in_degree[after]));
+                    ready.insert(ReadyVertex::new(graph, after, soft_in_degree[after]));
                 }
             }
         }
         ranks
+    }
+}
+
+/// A vertex whose required predecessors are all ranked. The one to rank next sorts first.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct ReadyVertex {
+    has_soft_predecessors: bool,
+    is_pending: bool,
+    vertex: StepIdx,
+}
+
+impl ReadyVertex {
+    fn new(graph: &StepGraph, vertex: StepIdx, soft_in_degree: usize) -> Self {
+        Self { has_soft_predecessors: soft_in_degree > 0, is_pending: !graph[vertex].is_running, vertex }
     }
 }

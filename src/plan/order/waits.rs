@@ -3,18 +3,16 @@
 //! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
 //! step of this plan ends the wait.
 
-use super::may_be_promoted;
 use crate::Verdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
-use crate::order::graph::StepKind;
+use crate::order::graph::{Step, StepKind};
 use crate::order::intents::ClaimDisposition;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
 use crate::place::nodes::{FenceMethod, NodeAvailability};
 use hafen_model::planted::{Planted, planted};
-use hafen_model::{FenceWhen, InstanceId, Reason, Requires, ResourceId};
-use hafen_state::ClaimKey;
+use hafen_model::{FenceWhen, Reason, Requires};
 
 impl StepGraphBuilder<'_, '_> {
     /// Makes a copy wait for the stop or demotion of another one if a limit allows no more copies.
@@ -28,14 +26,8 @@ impl StepGraphBuilder<'_, '_> {
             let is_at_promoted_limit = self.at_promoted_limit(resource);
             let mut steps = self.steps_of(resource);
             steps.sort_by_key(|step| step.node);
-            let was_promoted = |step: &&InstanceStep| {
-                let claims = &self.intents.instances[step.instance].claims;
-                claims.iter().any(|(live_claim, _)| live_claim.node == step.node && may_be_promoted(live_claim))
-            };
-            let is_stop_or_demote = |step: &&InstanceStep| matches!(step.kind, StepKind::Stop | StepKind::Demote);
             let stops: Vec<InstanceStep> = steps.iter().filter(|step| step.kind == StepKind::Stop).cloned().collect();
-            let demotions: Vec<InstanceStep> =
-                steps.iter().filter(is_stop_or_demote).filter(was_promoted).cloned().collect();
+            let demotions: Vec<InstanceStep> = steps.iter().filter(|step| self.ends_promotion(step)).cloned().collect();
             for later in steps {
                 let (predecessors, on_all_nodes) = match later.kind {
                     StepKind::Start => {
@@ -59,24 +51,29 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
+    /// Whether a step stops or demotes a copy that may be promoted.
+    fn ends_promotion(&self, step: &InstanceStep) -> bool {
+        let mut claims = self.intents.instances[step.instance].claims.iter();
+        matches!(step.kind, StepKind::Stop | StepKind::Demote)
+            && claims.any(|(live_claim, _)| live_claim.node == step.node && live_claim.claim.may_be_promoted())
+    }
+
     /// Whether the claims leave no room for another instance. An instance that started before its resource became
     /// a clone must stop before any copy starts.
     fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
-        let predates_clone = |live_claim: &LiveClaim<'_>| {
-            live_claim.key.instance.number.is_none() && !self.ctx.quirks.has(Quirk::IgnoresStartDefinition)
-        };
-        resource_info.clone.is_none_or(|clone| {
-            resource_info.claims.len() >= self.ctx.clones[clone].max_instances
-                || resource_info.claims.iter().any(predates_clone)
-        })
+        let Some(clone) = resource_info.clone else { return true };
+        let predates_clone = !self.ctx.quirks.has(Quirk::IgnoresStartDefinition)
+            && resource_info.claims.iter().any(|live_claim| live_claim.key.instance.number.is_none());
+        predates_clone || resource_info.claims.len() >= self.ctx.clones[clone].max_instances
     }
 
     /// Whether the limit of promoted copies may be reached already.
     fn at_promoted_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let promotable = resource_info.clone.and_then(|clone| self.ctx.clones[clone].spec.promotable);
-        let promoted_count = resource_info.claims.iter().filter(|live_claim| may_be_promoted(live_claim)).count();
+        let promoted_count =
+            resource_info.claims.iter().filter(|live_claim| live_claim.claim.may_be_promoted()).count();
         promotable.is_some_and(|promotable| promoted_count >= promotable.max as usize)
             && !planted(Planted::PromotedPastLimit)
     }
@@ -86,34 +83,32 @@ impl StepGraphBuilder<'_, '_> {
     pub(super) fn add_probe_and_fence_edges(&mut self) {
         let ctx = self.ctx;
         for resource in ctx.resources.indexes() {
-            let must_wait = |step: &&InstanceStep| {
+            let mut starts = self.steps_of(resource);
+            starts.retain(|step| {
                 let brings_up = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
                 brings_up && !self.graph.graph[step.vertex].is_running
-            };
-            let starts: Vec<InstanceStep> = self.steps_by_resource[resource]
-                .iter()
-                .map(|step| &self.instance_steps[*step])
-                .filter(must_wait)
-                .cloned()
-                .collect();
+            });
             if starts.is_empty() {
                 continue;
             }
             for &node in &ctx.resources[resource].unprobed_nodes {
-                // With `outline`, an instance that already has a claim does not wait for probes.
-                let needs_probes = |start: &&InstanceStep| {
-                    !ctx.quirks.has(Quirk::NothingIsUnknown) || self.intents.instances[start.instance].claims.is_empty()
-                };
-                let starts = starts.iter().filter(|start| start.kind != StepKind::Promote).filter(needs_probes);
-                let starts = starts.filter(|start| start.node == node || !planted(Planted::ProbedByOne));
-                for start in starts.collect::<Vec<_>>() {
-                    self.wait_for_probe(resource, node, start.vertex);
+                for start in &starts {
+                    // For Pacemaker, an instance that already has a claim does not wait for probes.
+                    let skips_probes = ctx.quirks.has(Quirk::NothingIsUnknown)
+                        && !self.intents.instances[start.instance].claims.is_empty();
+                    if start.kind != StepKind::Promote
+                        && !skips_probes
+                        && (start.node == node || !planted(Planted::ProbedByOne))
+                    {
+                        self.wait_for_probe(resource, node, start.vertex);
+                    }
                 }
             }
             self.wait_for_claims(resource, &starts);
         }
     }
 
+    /// Makes a start wait until a node has reported on the resource.
     pub(super) fn wait_for_probe(&mut self, resource: ResourceIdx, node: NodeIdx, start: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         match node_info.availability {
@@ -123,7 +118,7 @@ impl StepGraphBuilder<'_, '_> {
                     self.add_required_edge(probes[position].1, start);
                 }
             }
-            // With `outline` the node is fenced first, so there is nothing to probe.
+            // For Pacemaker the node is fenced first, so there is nothing to probe.
             NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::NothingIsUnknown) => {}
             NodeAvailability::Suspect => self.wait_for_fencing(node, start),
             NodeAvailability::Joining => {
@@ -149,7 +144,8 @@ impl StepGraphBuilder<'_, '_> {
                 matches!(disposition, ClaimDisposition::AwaitEvidence | ClaimDisposition::LeaveAlone(_))
             })
             .collect();
-        let (unfenced_reason, is_frozen) = (self.unfenced_node_reason(resource), ctx.is_frozen(resource));
+        let unfenced_reason = self.unfenced_node_reason(resource);
+        let is_frozen = ctx.is_frozen(resource);
         for start in starts {
             // An instance that holds a claim is already counted in the limit.
             let has_claim = !intents.instances[start.instance].claims.is_empty();
@@ -162,7 +158,7 @@ impl StepGraphBuilder<'_, '_> {
                             || live_claim.node == start.node
                     }
                     StepKind::MigrateTo => *other_instance == start.instance,
-                    StepKind::Promote => is_at_promoted_limit && may_be_promoted(live_claim),
+                    StepKind::Promote => is_at_promoted_limit && live_claim.claim.may_be_promoted(),
                     StepKind::Probe
                     | StepKind::Stop
                     | StepKind::Demote
@@ -210,22 +206,25 @@ impl StepGraphBuilder<'_, '_> {
         if !requires_fencing || !fencing.enabled || fencing.when == FenceWhen::Needed {
             return None;
         }
-        self.ctx.nodes.iter().filter(|node_info| node_info.is_unclean() && node_info.can_run_resources).find_map(
-            |node_info| match &node_info.fence_method {
-                FenceMethod::Impossible(obstacle) => Some(obstacle.to_reason(node_info.id)),
-                FenceMethod::Device | FenceMethod::Timeout => None,
-            },
-        )
+        for node_info in &self.ctx.nodes {
+            if node_info.is_unclean()
+                && node_info.can_run_resources
+                && let FenceMethod::Impossible(obstacle) = &node_info.fence_method
+            {
+                return Some(obstacle.to_reason(node_info.id));
+            }
+        }
+        None
     }
 
+    /// Makes a step wait until a node is proven off.
     pub(super) fn wait_for_fencing(&mut self, node: NodeIdx, start: StepIdx) {
         let node_info = &self.ctx.nodes[node];
         let id = node_info.id.clone();
         match &node_info.fence_method {
             FenceMethod::Device => {
-                let key = ClaimKey { instance: InstanceId::plain(ResourceId::default()), node: id.clone() };
-                let reason = Reason::NodeLost { node: id.clone() };
-                let fence = self.ensure_vertex(StepKind::Fence { node: id }, key, reason, false);
+                let Step { kind, key, reason } = Step::fence(&id);
+                let fence = self.ensure_vertex(kind, key, reason, false);
                 self.add_required_edge(fence, start);
             }
             FenceMethod::Timeout => self.block_step(start, Verdict::Wait(Reason::NodeLost { node: id })),

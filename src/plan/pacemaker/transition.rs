@@ -132,7 +132,7 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     }
     // The oldest claim counts as the place that an instance comes from.
     plan.instances.values_mut().for_each(|instance| instance.claims.sort_by_key(|(_, claim)| claim.epoch));
-    for (vertex, step) in graph.placed_steps() {
+    for (vertex, step) in graph.indexed_steps() {
         let (kind, node, reason) = (&step.kind, &step.key.node, &step.reason);
         let planned_step = PlannedStep { vertex, kind, node, reason, is_blocked: blocked.contains(&vertex) };
         match step.kind {
@@ -251,7 +251,7 @@ impl TransitionPlan<'_, '_> {
             StepKind::Fence { node } => Some((vertex, self.fenced.iter().position(|fenced| fenced == node)?)),
             _ => None,
         };
-        graph.placed_steps().filter_map(|(vertex, step)| entry_of_fence((vertex, &step.kind))).collect()
+        graph.indexed_steps().filter_map(|(vertex, step)| entry_of_fence((vertex, &step.kind))).collect()
     }
 
     /// Nodes that must be unfenced before a resource that requires unfencing starts on them.

@@ -609,6 +609,20 @@ impl<'a> PlanContext<'a> {
         has_source.then_some(target.node)
     }
 
+    /// Whether the instance with this claim and both nodes are fit for a live migration. Constraints do not count here.
+    pub fn is_migratable(&self, resource: ResourceIdx, claim: &Claim, source: NodeIdx, target: NodeIdx) -> bool {
+        let resource_info = &self.resources[resource];
+        resource_info.spec.migratable
+            && resource_info.is_managed
+            && resource_info.clone.is_none()
+            && claim.phase == Phase::Running
+            && claim.failure.is_none()
+            && self.has_current_definition(resource, claim)
+            && source != target
+            && self.nodes[source].is_online_and_clean()
+            && self.nodes[target].is_online_and_clean()
+    }
+
     /// Whether a resource that must run once is active more than once. Failed claims do not count, because they are
     /// about to end; Pacemaker counts them.
     pub fn is_multiply_active(&self, resource: ResourceIdx) -> bool {
