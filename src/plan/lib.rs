@@ -15,8 +15,8 @@
 //! make an instance run twice.
 //!
 //! Modules: `place` decides which node runs what, `order` the sequence of actions. `explain` gives reasons and
-//! predictions. `gate` checks a new target. `by_hand` tells what operators stopped.
-//! `pacemaker` plans features that only imported clusters have.
+//! predictions. `target_checks` checks a new target. `operator_stops` finds what operators stopped. `pacemaker` holds
+//! what only imported clusters need. `index` has the types by which all of them refer to nodes and resources.
 
 mod explain;
 mod index;

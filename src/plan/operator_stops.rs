@@ -1,7 +1,7 @@
 //! Which services do not run because an operator stopped them (`hafen stop`), or stopped what they need.
 //!
-//! Input: spec, state and the planner's verdicts. Output: [`OperatorStops`]. What an operator wants is no fault, neither of
-//! the cluster nor of a commit.
+//! Input: spec, state and the planner's verdicts. Output: [`OperatorStops`]. A stop by an operator does not count as a
+//! failure of the cluster or of a commit.
 
 use crate::Verdict;
 use hafen_model::{InstanceId, ResourceId, Spec};
@@ -25,23 +25,10 @@ pub struct OperatorStop<'a> {
 /// Whether a maintenance, or an operator's stop of something that the target has changed, keeps the target from taking
 /// effect.
 pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
-    let is_changed = |name: &ResourceId| {
-        let (Some(last_good_spec), Some(current)) = (state.last_good_spec(), spec.resources.get(name)) else {
-            return false;
-        };
-        last_good_spec.resources.get(name).is_none_or(|previous| {
-            !previous.has_same_agent_and_params(current) || !last_good_spec.has_same_extras(spec, name)
-        })
-    };
-    let defers = |override_entry: &Override| match (&override_entry.kind, &override_entry.scope) {
-        (OverrideKind::Maintenance, _) => true,
-        (OverrideKind::Stop, OverrideScope::Resource(name)) => spec.primitives_of(name).into_iter().any(is_changed),
-        _ => false,
-    };
     if !state.awaited_monitors.is_empty() {
         return true;
     }
-    if !state.overrides.values().any(defers) {
+    if !state.overrides.values().any(|override_entry| defers_target(spec, state, override_entry)) {
         return false;
     }
     // On a lost node nothing would happen without the maintenance either, so no prediction shows this case.
@@ -49,11 +36,30 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
         return true;
     }
     let mut undeferred_state = state.clone();
-    undeferred_state.overrides.retain(|_, override_entry| !defers(override_entry));
+    undeferred_state.overrides.retain(|_, override_entry| !defers_target(spec, state, override_entry));
     !crate::predict(spec, &undeferred_state).is_empty()
         || undeferred_state.unsettled_files().iter().any(UnsettledFiles::is_under_way)
 }
 
+fn defers_target(spec: &Spec, state: &State, override_entry: &Override) -> bool {
+    match (&override_entry.kind, &override_entry.scope) {
+        (OverrideKind::Maintenance, _) => true,
+        (OverrideKind::Stop, OverrideScope::Resource(name)) => {
+            spec.primitives_of(name).into_iter().any(|member| differs_from_last_good(spec, state, member))
+        }
+        _ => false,
+    }
+}
+
+/// Whether a resource is new or changed since the last good target.
+fn differs_from_last_good(spec: &Spec, state: &State, name: &ResourceId) -> bool {
+    let Some(last_good_spec) = state.last_good_spec() else { return false };
+    let Some(current) = spec.resources.get(name) else { return false };
+    let Some(previous) = last_good_spec.resources.get(name) else { return true };
+    !previous.has_same_agent_and_params(current) || !last_good_spec.has_same_extras(spec, name)
+}
+
+/// Whether a claim runs with outdated parameters, and a maintenance keeps it from being restarted.
 fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
     let claimed_definition = state.claims.get(key).and_then(|claim| state.definitions.get(&claim.definition));
     let current_definition = state.current_definition(&key.instance.resource);
@@ -63,6 +69,7 @@ fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
     is_outdated && state.is_unmanaged_on(&key.instance.resource, &key.node)
 }
 
+/// Finds the resources that operators stopped and, by these verdicts, those that wait for them.
 pub fn operator_stops<'a, 'v>(
     spec: &'a Spec,
     state: &'a State,

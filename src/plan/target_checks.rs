@@ -2,7 +2,7 @@
 //! `hafen rollback` or the automatic rollback.
 //!
 //! Input: the next spec, the state, and what the proposer allows. Output: the first reason to refuse. What a target would
-//! stop or interrupt is asked of the plan, because any field of any document can cause that.
+//! stop or interrupt is taken from the plan, because any field of any document can cause that.
 //!
 //! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). A target to which the
 //! cluster returns has passed those before.
@@ -104,7 +104,9 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     if let Some(reason) = state.suspension_reason() {
         return Err(TargetRefusal::Suspended(reason));
     }
-    if let Some(hold) = state.rollout.matching_hold(spec).filter(|_| !waived.held_revision) {
+    if !waived.held_revision
+        && let Some(hold) = state.rollout.matching_hold(spec)
+    {
         return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
     if !spec.files.is_empty() && state.feature_level < SECTIONS_LEVEL {
@@ -145,26 +147,26 @@ fn check_replicas(
     if replicated.is_empty() {
         return Ok(());
     }
-    let (next_state, renames) =
-        (state_under_target(next_spec, state), state.detect_renames(next_spec).unwrap_or_default());
-    let is_new = |name: &ResourceId| !current_spec.resources.contains_key(name) && next_spec.files.has_promote_if(name);
+    let next_state = state_under_target(next_spec, state);
+    let renames = state.detect_renames(next_spec).unwrap_or_default();
+    let adds_replicated = next_spec
+        .resources
+        .keys()
+        .any(|name| !current_spec.resources.contains_key(name) && next_spec.files.has_promote_if(name));
     for resource in replicated {
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
-            if state.feature_level < STRICT_LEVEL && next_spec.resources.keys().any(is_new) {
+            if state.feature_level < STRICT_LEVEL && adds_replicated {
                 return Err(TargetRefusal::RenamesAmongOlderNodes(resource.clone()));
             }
             continue;
         }
         let Some(primary) = next_state.primaries.get(name) else { continue };
         let Some(file_set) = next_spec.files.of_resource(name).filter(|file_set| file_set.promote_if.is_some()) else {
-            let was_eligible = |node: &&NodeId| {
-                current_spec
-                    .files
-                    .of_resource(resource)
-                    .is_some_and(|file_set| file_set.eligible_nodes.contains_key(*node))
+            let Some(current_set) = current_spec.files.of_resource(resource) else { continue };
+            let Some(node) = primary.diverged.iter().find(|node| current_set.eligible_nodes.contains_key(*node)) else {
+                continue;
             };
-            let Some(node) = primary.diverged.iter().find(was_eligible) else { continue };
             return Err(TargetRefusal::ForgetsDiverged { resource: resource.clone(), node: node.clone() });
         };
         if !waived.removals
@@ -177,7 +179,8 @@ fn check_replicas(
     Ok(())
 }
 
-/// The windows of the present target count, so that a commit cannot open its own.
+/// Refuses a disturbing spec outside the change windows. Those of the present target count, so that a commit cannot
+/// open its own.
 fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
     let now = i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
     let Err(WindowsClosed { until: next_opening }) =
@@ -198,7 +201,8 @@ fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u6
 /// The instances that the plan interrupts, and the nodes that it fences, in the order of the plan.
 fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
     use PredictedKind::{Demote, Fence, Migrate, Move, Promote, Reload, Restart, Start, Stop};
-    let (mut names, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut names = Vec::new();
+    let mut seen = BTreeSet::new();
     for action in predict(spec, state) {
         match action.kind {
             Stop | Restart | Move | Demote | Fence => {}
@@ -212,6 +216,7 @@ fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
     names
 }
 
+/// Refuses a spec that stops more than `maxRemovals` resources, all of them, or one that was taken over.
 fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     let mut stopped =
         running_but_unplaced(&without_explicit_stops(current_spec, next_spec), state_under_target(next_spec, state));
@@ -219,9 +224,9 @@ fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(
         return Ok(());
     }
     let already_unplaced = running_but_unplaced(current_spec, state.clone());
-    // An unmanaged resource that leaves git runs on.
-    let is_managed = |name: &ResourceId| current_spec.resources.get(name).is_none_or(|resource| resource.managed);
-    stopped.retain(|name| !already_unplaced.contains(name) && is_managed(name));
+    stopped.retain(|name| !already_unplaced.contains(name));
+    // An unmanaged resource that is removed from git keeps running.
+    stopped.retain(|name| current_spec.resources.get(name).is_none_or(|resource| resource.managed));
     if stopped.len() > current_spec.cluster.max_removals as usize
         || (next_spec.resources.is_empty() && !stopped.is_empty())
     {
@@ -238,8 +243,8 @@ fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(
 fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
     let mut spec = next_spec.clone();
     for (name, resource) in &mut spec.resources {
-        if let Some(current_resource) =
-            current_spec.resources.get(name).filter(|_| resource.target_role == TargetRole::Stopped)
+        if resource.target_role == TargetRole::Stopped
+            && let Some(current_resource) = current_spec.resources.get(name)
         {
             resource.target_role = current_resource.target_role;
         }
@@ -261,6 +266,7 @@ fn running_but_unplaced(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     running
 }
 
+/// Refuses a spec that removes an unmanaged resource that runs.
 fn check_unmanaged(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
     for (key, claim) in &state.claims {
         let is_managed = state.definitions.get(&claim.definition).is_none_or(|definition| definition.resource.managed);

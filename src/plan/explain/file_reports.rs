@@ -3,17 +3,20 @@
 use hafen_model::{FileSetId, FileStatus, OnChange, Spec};
 use hafen_state::{ClaimKey, FileReport, State};
 
-/// Enters the reports that follow when a spec becomes the target.
+/// Records the reports that follow when a spec becomes the target.
 pub fn predict_file_reports(spec: &Spec, state: &mut State) {
-    let Some(previous_spec) = state.spec().cloned().filter(|_| !spec.files.is_empty()) else { return };
+    if spec.files.is_empty() {
+        return;
+    }
+    let Some(previous_spec) = state.spec().cloned() else { return };
     let claims: Vec<_> = state.claims.iter().map(|(key, claim)| (key.clone(), claim.role)).collect();
     for (key, role) in claims {
-        let (resource, node) = (&key.instance.resource, &key.node);
-        let Some(file_set) =
-            spec.files.of_resource(resource).filter(|_| state.file_status(spec, &resource.into(), node).is_none())
-        else {
+        let resource = &key.instance.resource;
+        let node = &key.node;
+        let Some(file_set) = spec.files.of_resource(resource) else { continue };
+        if state.file_status(spec, &resource.into(), node).is_some() {
             continue;
-        };
+        }
         let differs = match previous_spec.files.of_resource(resource) {
             Some(previous_set) => previous_set.sample_digest(node, role) != file_set.sample_digest(node, role),
             None => file_set.files().next().is_some(),
@@ -24,7 +27,7 @@ pub fn predict_file_reports(spec: &Spec, state: &mut State) {
     }
 }
 
-/// Enters the report that follows a start or a reload.
+/// Records the report that follows a start or a reload.
 pub fn report_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
     if !state.file_reports.is_empty() && state.file_reports.contains_key(&FileSetId::from(&key.instance.resource)) {
         record_file_report(spec, state, key, FileStatus::Ready);

@@ -54,6 +54,7 @@ pub struct PromotionExplanation {
     pub contributions: Vec<ScoreContribution>,
 }
 
+/// Where one instance is assigned, and why.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InstanceExplanation {
@@ -65,6 +66,7 @@ pub struct InstanceExplanation {
     pub verdict: Verdict,
 }
 
+/// The score of one node, and its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeExplanation {
@@ -135,8 +137,8 @@ fn to_contribution(spec: &Spec, resource: &ResourceId, score: Score, source: &Sc
     }
 }
 
-/// The scores that the dependants of a unit give a node: those tied to it by the colocation `name`, or the members of
-/// its group.
+/// The scores that the dependants of a unit give a node: those of the colocation `name`, or the other members of its
+/// group.
 fn dependant_contributions(
     placer: &Placer<'_, '_>,
     unit: UnitIdx,
@@ -275,6 +277,7 @@ pub fn describe_source(source: &ScoreSource<'_>) -> String {
     }
 }
 
+/// Who set an override, and their reason if they gave one.
 pub fn describe_override(override_entry: &Override) -> String {
     if override_entry.reason.is_empty() {
         override_entry.by.clone()
@@ -283,6 +286,7 @@ pub fn describe_override(override_entry: &Override) -> String {
     }
 }
 
+/// The manifest line that causes a part of a score.
 pub fn origin_of_source<'a>(spec: &'a Spec, resource: &ResourceId, source: &ScoreSource<'_>) -> Option<&'a Origin> {
     match source {
         ScoreSource::Location(name) => spec.origin(Kind::Location, name),

@@ -65,9 +65,8 @@ pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let members = ctx.members(resource);
-    let is_asked = |node: NodeIdx| node == node_index;
-    let direct = direct_obstacles(&ctx, &members, is_asked);
-    add_indirect_obstacles(&ctx, &members, is_asked, direct).remove(&node_index).unwrap_or_default()
+    let direct = direct_obstacles(&ctx, &members, Some(node_index));
+    add_indirect_obstacles(&ctx, &members, Some(node_index), direct).remove(&node_index).unwrap_or_default()
 }
 
 /// Finds the obstacles of many resources in one situation.
@@ -83,25 +82,24 @@ impl<'a> ObstacleFinder<'a> {
     pub fn by_node(&self, resource: &ResourceId) -> BTreeMap<NodeId, Vec<PlacementObstacle>> {
         let ctx = &self.0;
         let members = ctx.members(resource);
-        let direct = direct_obstacles(ctx, &members, |_| true);
-        let obstacles = match direct.len() == ctx.nodes.len() {
-            true => direct,
-            false => add_indirect_obstacles(ctx, &members, |_| true, direct),
-        };
+        let mut obstacles = direct_obstacles(ctx, &members, None);
+        if obstacles.len() < ctx.nodes.len() {
+            obstacles = add_indirect_obstacles(ctx, &members, None, obstacles);
+        }
         obstacles.into_iter().map(|(node, obstacles)| (ctx.nodes[node].id.clone(), obstacles)).collect()
     }
 }
 
-/// The obstacles of the members themselves, by node.
+/// The obstacles of the members themselves, on one node or on all.
 fn direct_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
-    is_asked: impl Fn(NodeIdx) -> bool,
+    only_node: Option<NodeIdx>,
 ) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
     let mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     for &member in members {
         visit_score_parts(ctx, member, &mut |node, delta, source| {
-            if is_asked(node) && delta.is_never() {
+            if only_node.is_none_or(|only_node| only_node == node) && delta.is_never() {
                 direct.entry(node).or_default().push(to_obstacle(ctx, member, node, &source, ObstacleCause::Itself));
             }
         });
@@ -113,7 +111,7 @@ fn direct_obstacles(
 fn add_indirect_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
-    is_asked: impl Fn(NodeIdx) -> bool,
+    only_node: Option<NodeIdx>,
     mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>>,
 ) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
     let mut indirect: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
@@ -121,14 +119,24 @@ fn add_indirect_obstacles(
     for &member in members {
         let placer = solve_placement(ctx, &orderings, Some(ctx.unit_of_resource[member]));
         for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_parts) {
-            if is_asked(*node) && delta.is_never() {
-                let is_direct = matches!(source, ScoreSource::Capacity);
-                let (by_node, cause) = if is_direct {
-                    (&mut direct, ObstacleCause::Itself)
+            if only_node.is_none_or(|only_node| only_node == *node) && delta.is_never() {
+                if matches!(source, ScoreSource::Capacity) {
+                    direct.entry(*node).or_default().push(to_obstacle(
+                        ctx,
+                        member,
+                        *node,
+                        source,
+                        ObstacleCause::Itself,
+                    ));
                 } else {
-                    (&mut indirect, ObstacleCause::Colocated)
-                };
-                by_node.entry(*node).or_default().push(to_obstacle(ctx, member, *node, source, cause));
+                    indirect.entry(*node).or_default().push(to_obstacle(
+                        ctx,
+                        member,
+                        *node,
+                        source,
+                        ObstacleCause::Colocated,
+                    ));
+                }
             }
         }
     }
@@ -167,40 +175,38 @@ pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
     }
     let ctx = PlanContext::new(spec, state);
     let mut missing = Vec::new();
-    for resource_index in
-        ctx.resources.indexes().filter(|resource_index| !ctx.resources[*resource_index].missing_agent_probes.is_empty())
-    {
-        let resource_info = &ctx.resources[resource_index];
-        if !resource_info.is_managed || resource_info.claims.is_empty() {
+    for (resource, resource_info) in ctx.resources.iter_enumerated() {
+        if resource_info.missing_agent_probes.is_empty() || !resource_info.is_managed || resource_info.claims.is_empty()
+        {
             continue;
         }
-        let banned = banned_nodes(&ctx, resource_index);
+        let banned = banned_nodes(&ctx, resource);
         for (node, probe) in resource_info.missing_agent_probes.iter().filter(|(node, _)| !banned.contains(node)) {
-            let (resource, node) = (resource_info.id.clone(), ctx.nodes[*node].id.clone());
-            missing.push(MissingAgent { resource, node, reason: probe.text.clone() });
+            missing.push(MissingAgent {
+                resource: resource_info.id.clone(),
+                node: ctx.nodes[*node].id.clone(),
+                reason: probe.text.clone(),
+            });
         }
     }
     missing
 }
 
-/// The resources that do not run on this node, and may, but are not about to start there.
+/// The resources that may run on this node, but neither run nor are assigned there.
 pub fn standby_resources(spec: &Spec, state: &State, node: &NodeId) -> Vec<ResourceId> {
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
     let assigned_here: BTreeSet<&ResourceId> = assigned_here.map(|(instance, _)| &instance.resource).collect();
-    let is_standby = |resource: &ResourceIdx| {
-        let resource_info = &ctx.resources[*resource];
-        let is_here = assigned_here.contains(resource_info.id)
-            || resource_info.claims.iter().any(|live_claim| live_claim.node == node_index);
-        resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none() && !is_here
-    };
-    let standby = ctx
-        .resources
-        .indexes()
-        .filter(is_standby)
-        .filter(|resource| !banned_nodes(&ctx, *resource).contains(&node_index));
-    standby.map(|resource| ctx.resources[resource].id.clone()).collect()
+    let mut standby = Vec::new();
+    for (resource, resource_info) in ctx.resources.iter_enumerated() {
+        let is_here = assigned_here.contains(resource_info.id) || resource_info.claim_on(node_index).is_some();
+        let should_run = resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none();
+        if should_run && !is_here && !banned_nodes(&ctx, resource).contains(&node_index) {
+            standby.push(resource_info.id.clone());
+        }
+    }
+    standby
 }
 
 /// The nodes that may not run a resource, whether its agent is there or not. A group runs as a whole.

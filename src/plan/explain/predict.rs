@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-/// The limit of rounds per resource. A plan needs far fewer: one round per link of the longest chain of orders, stops
+/// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
 /// and starts. The limit ends a prediction that would alternate forever.
 const ROUNDS_PER_RESOURCE: usize = 8;
 
@@ -52,6 +52,7 @@ pub struct Prediction {
     pub outages: Vec<PredictedOutage>,
 }
 
+/// The kind of a [`PredictedAction`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum PredictedKind {
     Fence,
@@ -135,11 +136,7 @@ impl<'a> DryRun<'a> {
         // A fencing changes what has to follow.
         let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
         let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
-        steps.extend(fence_decisions.iter().map(|decision| Step {
-            kind: StepKind::Fence { node: decision.node.clone() },
-            key: ClaimKey { instance: InstanceId::plain(""), node: decision.node.clone() },
-            reason: Reason::NodeLost { node: decision.node.clone() },
-        }));
+        steps.extend(fence_decisions.iter().map(|decision| Step::fence(&decision.node)));
         let is_timed = self.timeline.is_some();
         let mut durations: Vec<TimeEstimate> = Vec::new();
         for step in &steps {
@@ -167,7 +164,7 @@ impl<'a> DryRun<'a> {
     pub fn decide(&mut self) -> DryRunRound {
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
-        // People need not see the notices to other copies.
+        // A prediction does not show the notices to other copies.
         let graph = order_without_notices(self.spec, &self.state);
         let mut waves = graph.waves();
         // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
@@ -265,7 +262,8 @@ impl<'a> DryRun<'a> {
         let digest = definition.resource.identity_digest();
         self.state.definitions.insert(digest, Arc::new(definition));
         if let Some(claim) = self.state.claims.get_mut(key) {
-            (claim.definition, claim.phase) = (digest, Phase::Running);
+            claim.definition = digest;
+            claim.phase = Phase::Running;
         }
         file_reports::report_files_applied(self.spec, &mut self.state, key);
     }
@@ -279,12 +277,12 @@ impl<'a> DryRun<'a> {
         let Some(node) = self.state.nodes.get(&target.node) else { return };
         let epoch = Epoch(self.state.last_epoch.0 + 1);
         self.state.last_epoch = epoch;
-        let (incarnation, phase) = (node.incarnation.clone(), Phase::MigratingFrom);
+
         // A migration that was already under way has both claims.
         self.state.claims.entry(target).or_insert(Claim {
-            incarnation,
+            incarnation: node.incarnation.clone(),
             epoch,
-            phase,
+            phase: Phase::MigratingFrom,
             found_by_probe: false,
             ..source_claim
         });
@@ -317,12 +315,13 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
     let mut actions: Vec<PredictedAction> = Vec::new();
     let mut open_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
     let mut claimed_nodes: BTreeMap<&InstanceId, Vec<&NodeId>> = BTreeMap::new();
-    initial_state.claims.keys().for_each(|key| claimed_nodes.entry(&key.instance).or_default().push(&key.node));
+    for key in initial_state.claims.keys() {
+        claimed_nodes.entry(&key.instance).or_default().push(&key.node);
+    }
     let mut fenced: Vec<NodeId> = Vec::new();
     for step in steps {
         let duration = step_duration(spec, initial_state, &step);
-        // `connect` fills it in.
-        let after = Vec::new();
+
         let kind = match &step.kind {
             StepKind::Probe | StepKind::Notify { .. } => continue,
             StepKind::Fence { node } => {
@@ -336,48 +335,53 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
             StepKind::Promote => PredictedKind::Promote,
             StepKind::Demote => PredictedKind::Demote,
         };
-        let id = step.key.instance;
-        let instance = (kind != PredictedKind::Fence).then(|| id.clone());
+        let ClaimKey { instance: id, node } = step.key;
+        let instance = if kind == PredictedKind::Fence { None } else { Some(id.clone()) };
+        // `link_dependencies` fills in `after`.
+        let mut action = PredictedAction {
+            kind,
+            instance,
+            node,
+            from: None,
+            reason: step.reason,
+            takes: duration,
+            after: Vec::new(),
+        };
         if step.kind == StepKind::MigrateFrom {
-            let is_same_migration = |action: &&mut PredictedAction| action.kind == kind && action.instance == instance;
-            match actions.iter_mut().find(is_same_migration) {
-                Some(action) => {
-                    action.from = Some(std::mem::replace(&mut action.node, step.key.node));
-                    action.takes = action.takes.plus(duration);
-                }
-                None => {
-                    let (node, reason) = (step.key.node, step.reason);
-                    actions.push(PredictedAction { kind, instance, node, from: None, reason, takes: duration, after });
-                }
-            }
-            continue;
-        }
-        if kind == PredictedKind::Start {
-            let stop = open_stops.get_mut(&id).and_then(VecDeque::pop_front);
-            if let Some(stop) = stop.and_then(|index| actions.get_mut(index)) {
-                let has_moved = stop.node != step.key.node;
-                stop.kind = if has_moved { PredictedKind::Move } else { PredictedKind::Restart };
-                stop.from = has_moved.then(|| stop.node.clone());
-                stop.node = step.key.node;
-                stop.takes = stop.takes.plus(duration);
+            if let Some(departure) =
+                actions.iter_mut().find(|other| other.kind == kind && other.instance == action.instance)
+            {
+                departure.from = Some(std::mem::replace(&mut departure.node, action.node));
+                departure.takes = departure.takes.plus(duration);
                 continue;
             }
-            let lost_node = claimed_nodes.get(&id).into_iter().flatten().find(|node| fenced.contains(node));
-            if let Some(lost_node) = lost_node.map(|node| NodeId::clone(node)) {
-                let from = Some(lost_node.clone());
-                let (node, reason) = (step.key.node, Reason::NodeLost { node: lost_node });
-                let kind = PredictedKind::Move;
-                actions.push(PredictedAction { kind, instance, node, from, reason, takes: duration, after });
+        } else if kind == PredictedKind::Start {
+            if let Some(position) = open_stops.get_mut(&id).and_then(VecDeque::pop_front) {
+                add_start_to_stop(&mut actions[position], action);
                 continue;
             }
-        }
-        if kind == PredictedKind::Stop {
+            if let Some(&lost_node) = claimed_nodes.get(&id).into_iter().flatten().find(|node| fenced.contains(node)) {
+                action.kind = PredictedKind::Move;
+                action.from = Some(lost_node.clone());
+                action.reason = Reason::NodeLost { node: lost_node.clone() };
+            }
+        } else if kind == PredictedKind::Stop {
             open_stops.entry(id).or_default().push_back(actions.len());
         }
-        let (node, reason) = (step.key.node, step.reason);
-        actions.push(PredictedAction { kind, instance, node, from: None, reason, takes: duration, after });
+        actions.push(action);
     }
     actions
+}
+
+/// Turns a stop into a restart or a move.
+fn add_start_to_stop(stop: &mut PredictedAction, start: PredictedAction) {
+    stop.takes = stop.takes.plus(start.takes);
+    if stop.node == start.node {
+        stop.kind = PredictedKind::Restart;
+    } else {
+        stop.kind = PredictedKind::Move;
+        stop.from = Some(std::mem::replace(&mut stop.node, start.node));
+    }
 }
 
 /// Fills in which earlier actions must come before each action.
@@ -388,12 +392,9 @@ fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
     }
     let mut pairs: BTreeSet<(u32, u32)> = BTreeSet::new();
     for (before, after) in timeline.ordered_pairs() {
-        let position_of = |step_id: &StepId| {
-            let is_fence = matches!(step_id.0, StepKind::Fence { .. });
-            let positions = positions_by_instance.get(&(!is_fence).then(|| step_id.1.instance.clone()))?;
-            positions.iter().copied().find(|position| has_step(&actions[*position as usize], step_id))
-        };
-        if let (Some(before), Some(after)) = (position_of(before), position_of(after)) {
+        if let Some(before) = position_of_step(actions, &positions_by_instance, before)
+            && let Some(after) = position_of_step(actions, &positions_by_instance, after)
+        {
             pairs.insert((after, before));
         }
     }
@@ -402,8 +403,18 @@ fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
     }
 }
 
+/// The position of the action that a step is a part of.
+fn position_of_step(
+    actions: &[PredictedAction],
+    positions_by_instance: &BTreeMap<Option<InstanceId>, Vec<u32>>,
+    step: &StepId,
+) -> Option<u32> {
+    let instance = if matches!(step.kind, StepKind::Fence { .. }) { None } else { Some(step.key.instance.clone()) };
+    positions_by_instance.get(&instance)?.iter().copied().find(|position| has_step(&actions[*position as usize], step))
+}
+
 /// Whether a step is a part of this action.
-fn has_step(action: &PredictedAction, (kind, key): &StepId) -> bool {
+fn has_step(action: &PredictedAction, StepId { kind, key }: &StepId) -> bool {
     let kind_matches = match kind {
         StepKind::Probe | StepKind::Notify { .. } => false,
         StepKind::Start | StepKind::Stop => matches!(

@@ -8,8 +8,9 @@
 //! the tried changes is enough, not that no change is.
 
 use crate::assign;
+use crate::explain::describe_override;
 use crate::place::nodes::is_override_active;
-use hafen_model::{Kind, NodeId, Origin, OverrideId, ResourceId, Spec, TargetRole};
+use hafen_model::{Kind, NodeId, Origin, OverrideId, Resource, ResourceId, Spec, TargetRole};
 use hafen_state::{Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
@@ -29,10 +30,11 @@ pub struct SuggestedChange {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SearchCoverage {
     Complete,
-    /// No: there were too many combinations, or time ran out.
+    /// There were too many combinations, or time ran out.
     Truncated,
 }
 
+/// A change to a copy of the spec or the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HypotheticalEdit {
     RemoveLocation(String),
@@ -49,7 +51,7 @@ enum HypotheticalEdit {
 
 /// The changes after which every member of `resource` has a copy on `node`. Empty if every member already has one.
 ///
-/// Before each plan it calls `patience`, which returns false when the time is up. The caller keeps the clock.
+/// Before each plan it calls `has_time_left`, which returns false when the time is up. The caller keeps the clock.
 pub fn changes_to_run_on(
     spec: &Spec,
     state: &State,
@@ -62,30 +64,55 @@ pub fn changes_to_run_on(
         return (Vec::new(), SearchCoverage::Complete);
     }
     let edits = query.candidate_edits();
-    let mut tries_left = MAX_TRIES;
-    let mut coverage = SearchCoverage::Complete;
-    let mut try_edits = |edits: &[&HypotheticalEdit]| {
-        if tries_left == 0 || !has_time_left() {
-            coverage = SearchCoverage::Truncated;
-            return None;
-        }
-        tries_left -= 1;
-        let (mut spec, mut state) = (spec.clone(), state.clone());
-        edits.iter().for_each(|edit| query.apply(edit, &mut spec, &mut state));
-        query.is_placed_on_node(&spec, &state).then(|| edits.iter().map(|edit| query.describe(edit)).collect())
+    let mut search = SuggestionSearch {
+        query: &query,
+        has_time_left,
+        tries_left: MAX_TRIES,
+        coverage: SearchCoverage::Complete,
+        found: Vec::new(),
     };
-    let single_changes: Vec<Vec<SuggestedChange>> = edits.iter().filter_map(|edit| try_edits(&[edit])).collect();
-    if !single_changes.is_empty() {
-        return (single_changes, coverage);
+    for edit in &edits {
+        search.try_edits(&[edit]);
     }
-    let pairs = edits
-        .iter()
-        .enumerate()
-        .flat_map(|(index, first)| edits[index + 1..].iter().map(move |second| [first, second]));
-    let paired_changes = pairs.filter_map(|pair| try_edits(&pair)).collect();
-    (paired_changes, coverage)
+    if search.found.is_empty() {
+        for (index, first) in edits.iter().enumerate() {
+            for second in &edits[index + 1..] {
+                search.try_edits(&[first, second]);
+            }
+        }
+    }
+    (search.found, search.coverage)
 }
 
+/// Tries edits until the plans or the time are used up.
+struct SuggestionSearch<'a> {
+    query: &'a PlacementQuery<'a>,
+    has_time_left: &'a dyn Fn() -> bool,
+    tries_left: usize,
+    coverage: SearchCoverage,
+    found: Vec<Vec<SuggestedChange>>,
+}
+
+impl SuggestionSearch<'_> {
+    /// Plans with these edits together, and records them if they are enough.
+    fn try_edits(&mut self, edits: &[&HypotheticalEdit]) {
+        if self.tries_left == 0 || !(self.has_time_left)() {
+            self.coverage = SearchCoverage::Truncated;
+            return;
+        }
+        self.tries_left -= 1;
+        let mut spec = self.query.spec.clone();
+        let mut state = self.query.state.clone();
+        for edit in edits {
+            self.query.apply(edit, &mut spec, &mut state);
+        }
+        if self.query.is_placed_on_node(&spec, &state) {
+            self.found.push(edits.iter().map(|edit| self.query.describe(edit)).collect());
+        }
+    }
+}
+
+/// The question why a resource does not run on a node.
 struct PlacementQuery<'a> {
     spec: &'a Spec,
     state: &'a State,
@@ -105,20 +132,18 @@ fn related_names(spec: &Spec, resource: &ResourceId) -> BTreeSet<ResourceId> {
 }
 
 impl<'a> PlacementQuery<'a> {
-    /// The primitives among `names`.
+    /// The primitives among `related_names`.
     fn members(&self) -> impl Iterator<Item = &ResourceId> {
         self.related_names.iter().filter(|name| self.spec.resources.contains_key(*name))
     }
 
     fn is_placed_on_node(&self, spec: &Spec, state: &State) -> bool {
         let placements = assign(spec, state).placements;
-        let is_on_node = |member: &ResourceId| {
-            let instances = placements.iter().filter(|(instance, _)| &instance.resource == member);
-            instances
-                .into_iter()
-                .any(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| &assigned.node == self.node))
-        };
-        self.members().all(is_on_node)
+        let on_node = placements
+            .iter()
+            .filter(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| &assigned.node == self.node));
+        let resources_on_node: BTreeSet<&ResourceId> = on_node.map(|(instance, _)| &instance.resource).collect();
+        self.members().all(|member| resources_on_node.contains(member))
     }
 
     /// The changes to try: first those that concern the resource, then the rest.
@@ -184,9 +209,15 @@ impl<'a> PlacementQuery<'a> {
 
     fn apply(&self, edit: &HypotheticalEdit, spec: &mut Spec, state: &mut State) {
         match edit {
-            HypotheticalEdit::RemoveLocation(name) => _ = spec.locations.remove(name),
-            HypotheticalEdit::RemoveColocation(name) => _ = spec.colocations.remove(name),
-            HypotheticalEdit::RemoveOverride(id) => _ = state.overrides.remove(id),
+            HypotheticalEdit::RemoveLocation(name) => {
+                spec.locations.remove(name);
+            }
+            HypotheticalEdit::RemoveColocation(name) => {
+                spec.colocations.remove(name);
+            }
+            HypotheticalEdit::RemoveOverride(id) => {
+                state.overrides.remove(id);
+            }
             HypotheticalEdit::BringOnline => {
                 if let Some(node) = state.nodes.get_mut(self.node) {
                     node.membership = Membership::Online;
@@ -217,56 +248,50 @@ impl<'a> PlacementQuery<'a> {
         }
     }
 
-    fn change_members(&self, spec: &mut Spec, change: impl Fn(&mut hafen_model::Resource)) {
-        spec.resources
-            .iter_mut()
-            .filter(|(name, _)| self.related_names.contains(*name))
-            .for_each(|(_, resource)| change(resource));
+    fn change_members(&self, spec: &mut Spec, change: impl Fn(&mut Resource)) {
+        for (name, resource) in &mut spec.resources {
+            if self.related_names.contains(name) {
+                change(resource);
+            }
+        }
     }
 
     fn describe(&self, edit: &HypotheticalEdit) -> SuggestedChange {
         let node = self.node;
-        let suggestion =
-            |description: String, origin: Option<&Origin>| SuggestedChange { description, origin: origin.cloned() };
-        let first_member = self.members().next();
-        let resource_origin = || first_member.and_then(|name| self.spec.origin(Kind::Resource, name.as_str()));
-        match edit {
-            HypotheticalEdit::RemoveLocation(name) => {
-                suggestion(format!("without the Location `{name}`"), self.spec.origin(Kind::Location, name))
-            }
-            HypotheticalEdit::RemoveColocation(name) => {
-                suggestion(format!("without the Colocation `{name}`"), self.spec.origin(Kind::Colocation, name))
-            }
+        let description = match edit {
+            HypotheticalEdit::RemoveLocation(name) => format!("without the Location `{name}`"),
+            HypotheticalEdit::RemoveColocation(name) => format!("without the Colocation `{name}`"),
             HypotheticalEdit::RemoveOverride(id) => {
                 let override_entry = &self.state.overrides[id];
-                suggestion(
-                    format!(
-                        "without the {} of {} ({})",
-                        override_entry.kind.display_name(),
-                        override_entry.scope,
-                        super::describe_override(override_entry)
-                    ),
-                    None,
-                )
+                let kind = override_entry.kind.display_name();
+                format!("without the {kind} of {} ({})", override_entry.scope, describe_override(override_entry))
             }
-            HypotheticalEdit::BringOnline => suggestion(format!("if {node} were online"), None),
+            HypotheticalEdit::BringOnline => format!("if {node} were online"),
             HypotheticalEdit::ClearFailures => {
-                let name = self.related_names.iter().find(|name| self.spec.resources.contains_key(*name));
-                let name = name.map_or(String::new(), ToString::to_string);
-                suggestion(format!("if its failures on {node} were forgotten (`hafen cleanup {name}`)"), None)
+                let name = self.members().next().map_or("", ResourceId::as_str);
+                format!("if its failures on {node} were forgotten (`hafen cleanup {name}`)")
             }
-            HypotheticalEdit::ClearStickiness => {
-                suggestion("if it did not stick to where it is (`stickiness: 0`)".into(), resource_origin())
+            HypotheticalEdit::ClearStickiness => "if it did not stick to where it is (`stickiness: 0`)".to_owned(),
+            HypotheticalEdit::SetStarted => "if it were wanted (`targetRole: Started`)".to_owned(),
+            HypotheticalEdit::ClearUtilization => format!("if {node} had room for it"),
+            HypotheticalEdit::DrainNode(current_node) => format!("if it could not run on {current_node}"),
+        };
+        SuggestedChange { description, origin: self.origin_of(edit).cloned() }
+    }
+
+    /// The manifest line that an edit would change.
+    fn origin_of(&self, edit: &HypotheticalEdit) -> Option<&Origin> {
+        match edit {
+            HypotheticalEdit::RemoveLocation(name) => self.spec.origin(Kind::Location, name),
+            HypotheticalEdit::RemoveColocation(name) => self.spec.origin(Kind::Colocation, name),
+            HypotheticalEdit::ClearStickiness | HypotheticalEdit::SetStarted => {
+                self.spec.origin(Kind::Resource, self.members().next()?.as_str())
             }
-            HypotheticalEdit::SetStarted => {
-                suggestion("if it were wanted (`targetRole: Started`)".into(), resource_origin())
-            }
-            HypotheticalEdit::ClearUtilization => {
-                suggestion(format!("if {node} had room for it"), self.spec.origin(Kind::Node, node.as_str()))
-            }
-            HypotheticalEdit::DrainNode(current_node) => {
-                suggestion(format!("if it could not run on {current_node}"), None)
-            }
+            HypotheticalEdit::ClearUtilization => self.spec.origin(Kind::Node, self.node.as_str()),
+            HypotheticalEdit::RemoveOverride(_)
+            | HypotheticalEdit::BringOnline
+            | HypotheticalEdit::ClearFailures
+            | HypotheticalEdit::DrainNode(_) => None,
         }
     }
 }

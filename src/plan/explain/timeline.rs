@@ -77,8 +77,18 @@ pub struct PredictedOutage {
     pub lasts: Option<TimeEstimate>,
 }
 
-/// The name of a step in every round.
-pub type StepId = (StepKind, ClaimKey);
+impl PredictedOutage {
+    fn new(key: &ClaimKey, role: Role, lasts: Option<TimeEstimate>) -> Self {
+        Self { instance: key.instance.clone(), node: key.node.clone(), role, lasts }
+    }
+}
+
+/// Identifies a step across rounds.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub struct StepId {
+    pub kind: StepKind,
+    pub key: ClaimKey,
+}
 
 /// A step with its beginning and its end.
 #[derive(Debug, Clone)]
@@ -117,10 +127,8 @@ impl Timeline {
             let predecessor_ends =
                 self.predecessors.get(&id).into_iter().flatten().filter_map(|earlier| self.end_times.get(earlier));
             // Several nodes can be fenced at once, so a fencing does not wait for another one.
-            let instance_end = self
-                .last_end_by_instance
-                .get(&step.key.instance)
-                .filter(|_| !matches!(step.kind, StepKind::Fence { .. }));
+            let is_fence = matches!(step.kind, StepKind::Fence { .. });
+            let instance_end = if is_fence { None } else { self.last_end_by_instance.get(&step.key.instance) };
             // A step that is new in this round results from the steps of earlier rounds, so it begins after them.
             let round_start = (!is_first_round && !self.seen_steps.contains(&id)).then_some(&previous_end);
             let begins_at = predecessor_ends.chain(instance_end).chain(round_start).max().copied().unwrap_or_default();
@@ -130,7 +138,7 @@ impl Timeline {
             self.end_times.insert(id, ends_at);
             self.steps.push(TimedStep { kind: step.kind.clone(), key: step.key.clone(), begins_at, ends_at });
         }
-        self.seen_steps.extend(graph.steps().map(self::step_id));
+        self.seen_steps.extend(graph.steps().map(step_id));
     }
 
     /// Pairs of steps, of which the first had to be done before the second.
@@ -140,7 +148,7 @@ impl Timeline {
             .flat_map(|(after, predecessors)| predecessors.iter().map(move |before| (before, after)))
     }
 
-    /// The outages of instances that have a claim in `before`.
+    /// The outages of instances that have a claim in `initial_state`.
     pub fn outages(&self, initial_state: &State) -> Vec<PredictedOutage> {
         let mut steps: BTreeMap<&ResourceId, Vec<&TimedStep>> = BTreeMap::new();
         let mut fenced_nodes: BTreeSet<&NodeId> = BTreeSet::new();
@@ -153,40 +161,47 @@ impl Timeline {
         let mut outages = Vec::new();
         for (key, claim) in &initial_state.claims {
             let resource_steps = steps.get(&key.instance.resource).map(Vec::as_slice).unwrap_or_default();
-            let own_step = |kind: StepKind| resource_steps.iter().find(|step| step.kind == kind && &step.key == key);
-            let first_step_after = |start: TimelinePoint, predicate: &dyn Fn(&TimedStep) -> bool| {
-                resource_steps.iter().find(|step| step.begins_at.ms >= start.ms && predicate(step))
-            };
             let is_already_down = fenced_nodes.contains(&key.node) || claim.failure.is_some();
-            let stopped_at = own_step(StepKind::Stop).map(|step| step.begins_at);
-            let down_since = if is_already_down { Some(TimelinePoint::default()) } else { stopped_at };
-            let outage =
-                |role, lasts| PredictedOutage { instance: key.instance.clone(), node: key.node.clone(), role, lasts };
-            let demoted_at = own_step(StepKind::Demote)
-                .map(|step| step.begins_at)
-                .or(down_since)
-                .filter(|_| claim.role == Role::Promoted);
-            if let Some(down_at) = demoted_at {
-                let recovery = first_step_after(down_at, &|step| step.kind == StepKind::Promote);
-                outages.push(outage(Role::Promoted, recovery.map(|recovery| recovery.ends_at.since(down_at))));
+            let down_at = if is_already_down {
+                Some(TimelinePoint::default())
+            } else {
+                begin_of(resource_steps, &StepKind::Stop, key)
+            };
+            if claim.role == Role::Promoted {
+                let Some(demoted_at) = begin_of(resource_steps, &StepKind::Demote, key).or(down_at) else { continue };
+                let promotions = resource_steps.iter().copied().filter(|step| step.kind == StepKind::Promote);
+                outages.push(PredictedOutage::new(key, claim.role, time_until_done(demoted_at, promotions)));
                 continue;
             }
-            let Some(down_at) = down_since else { continue };
-            let recovery =
-                first_step_after(down_at, &|step| step.kind == StepKind::Start && step.key.instance == key.instance);
+            let Some(down_at) = down_at else { continue };
+            let starts = resource_steps
+                .iter()
+                .copied()
+                .filter(|step| step.kind == StepKind::Start && step.key.instance == key.instance);
+            let lasts = time_until_done(down_at, starts);
             let mut claims = initial_state.claims_of(&key.instance.resource);
             let runs_elsewhere = claims.any(|(other, _)| other != key && other.instance == key.instance);
             // If the instance also runs on another node, stopping it on this one is no outage.
-            if recovery.is_some() || !runs_elsewhere {
-                outages.push(outage(claim.role, recovery.map(|recovery| recovery.ends_at.since(down_at))));
+            if lasts.is_some() || !runs_elsewhere {
+                outages.push(PredictedOutage::new(key, claim.role, lasts));
             }
         }
         outages
     }
 }
 
+/// When the first step of this kind for a claim begins.
+fn begin_of(steps: &[&TimedStep], kind: &StepKind, key: &ClaimKey) -> Option<TimelinePoint> {
+    Some(steps.iter().find(|step| step.kind == *kind && step.key == *key)?.begins_at)
+}
+
+/// The time from `start` until the end of the first of these steps that does not begin earlier.
+fn time_until_done<'s>(start: TimelinePoint, mut steps: impl Iterator<Item = &'s TimedStep>) -> Option<TimeEstimate> {
+    Some(steps.find(|step| step.begins_at.ms >= start.ms)?.ends_at.since(start))
+}
+
 fn step_id(step: &Step) -> StepId {
-    (step.kind.clone(), step.key.clone())
+    StepId { kind: step.kind.clone(), key: step.key.clone() }
 }
 
 /// How long a step takes.
@@ -219,9 +234,6 @@ pub fn step_duration(spec: &Spec, state: &State, step: &Step) -> TimeEstimate {
 }
 
 fn measured_or_timeout(measured: Option<Duration>, timeout: Duration) -> TimeEstimate {
-    let to_ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-    match measured {
-        Some(time) => TimeEstimate { ms: to_ms(time), basis: EstimateSource::Measured },
-        None => TimeEstimate { ms: to_ms(timeout), basis: EstimateSource::TimeOut },
-    }
+    let basis = if measured.is_some() { EstimateSource::Measured } else { EstimateSource::TimeOut };
+    TimeEstimate { ms: u64::try_from(measured.unwrap_or(timeout).as_millis()).unwrap_or(u64::MAX), basis }
 }

@@ -3,7 +3,7 @@
 use crate::Verdict;
 use crate::place::assign::Assignment;
 use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
-use hafen_state::{Claim, Membership, Phase, State};
+use hafen_state::{Phase, State};
 use std::collections::BTreeMap;
 
 /// How many reasons are named.
@@ -13,44 +13,48 @@ const MAX_REASONS: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnpromotedResource {
     pub resource: ResourceId,
-    /// What keeps the copies from it.
+    /// Why no copy is promoted.
     pub reason: String,
-    /// Since when a copy runs, in agreed time. Its agent may need a moment until it allows the promotion.
+    /// Since when a copy runs, by the log's clock. Its agent may need a moment until it allows the promotion.
     pub since_ms: u64,
 }
 
 /// The resources of promotable clones that run, and that this assignment promotes nowhere.
 pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &Assignment) -> Vec<UnpromotedResource> {
-    let clones =
-        spec.clones.iter().filter(|(_, clone)| clone.promotable.as_ref().is_some_and(|promotable| promotable.max > 0));
-    let resources = clones.flat_map(|(name, _)| spec.primitives_of(name));
-    let promotion_candidates = resources.filter(|name| {
-        let allows_promotion = |role| matches!(role, TargetRole::Started | TargetRole::Promoted);
-        spec.resources
-            .get(*name)
-            .is_some_and(|resource| resource.managed && !resource.maintenance && allows_promotion(resource.target_role))
-    });
-    let unpromoted = promotion_candidates.filter_map(|resource| {
-        let is_of_resource = |(id, _): &(&InstanceId, _)| &id.resource == resource;
-        let mut assignments =
-            assignment.placements.iter().filter(is_of_resource).filter_map(|(_, assigned)| assigned.as_ref());
-        // A lost node may still have the promoted copy.
-        let is_lost = |node| state.nodes.get(node).is_none_or(|node| node.membership != Membership::Online);
-        let may_be_promoted =
-            state.claims_of(resource).any(|(key, claim)| claim.role == Role::Promoted && is_lost(&key.node));
-        if may_be_promoted || assignments.any(|assigned| assigned.role == Role::Promoted) {
-            return None;
+    let mut unpromoted = Vec::new();
+    for (name, clone) in &spec.clones {
+        if clone.promotable.is_none_or(|promotable| promotable.max == 0) {
+            continue;
         }
-        let is_running = |claim: &Claim| claim.phase == Phase::Running && claim.failure.is_none();
-        let since_ms =
-            state.claims_of(resource).filter(|(_, claim)| is_running(claim)).map(|(_, claim)| claim.since_ms).min()?;
-        Some(UnpromotedResource {
-            resource: resource.clone(),
-            reason: unpromoted_reasons(spec, state, resource),
-            since_ms,
-        })
-    });
-    unpromoted.collect()
+        for resource in spec.primitives_of(name) {
+            if !should_be_promoted(spec, resource) || is_promoted_somewhere(state, assignment, resource) {
+                continue;
+            }
+            let running =
+                state.claims_of(resource).filter(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none());
+            let Some(since_ms) = running.map(|(_, claim)| claim.since_ms).min() else { continue };
+            unpromoted.push(UnpromotedResource {
+                resource: resource.clone(),
+                reason: unpromoted_reasons(spec, state, resource),
+                since_ms,
+            });
+        }
+    }
+    unpromoted
+}
+
+fn should_be_promoted(spec: &Spec, name: &ResourceId) -> bool {
+    let Some(resource) = spec.resources.get(name) else { return false };
+    resource.managed
+        && !resource.maintenance
+        && matches!(resource.target_role, TargetRole::Started | TargetRole::Promoted)
+}
+
+/// Whether a copy is assigned the promoted role, or may still have it on a lost node.
+fn is_promoted_somewhere(state: &State, assignment: &Assignment, resource: &ResourceId) -> bool {
+    let mut placements = assignment.placements.iter().filter(|(id, _)| &id.resource == resource);
+    state.claims_of(resource).any(|(key, claim)| claim.role == Role::Promoted && !state.is_online(&key.node))
+        || placements.any(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.role == Role::Promoted))
 }
 
 fn unpromoted_reasons(spec: &Spec, state: &State, resource: &ResourceId) -> String {
@@ -70,7 +74,9 @@ pub fn unplaced_instances(assignment: &Assignment) -> BTreeMap<&InstanceId, &Rea
     for (id, verdict) in &assignment.verdicts {
         let is_placed = assignment.placements.get(id).is_some_and(Option::is_some);
         match verdict {
-            Verdict::Blocked(reason @ Reason::NoNode { .. }) => _ = unplaced.insert(id, reason),
+            Verdict::Blocked(reason @ Reason::NoNode { .. }) => {
+                unplaced.insert(id, reason);
+            }
             Verdict::Wait(reason @ Reason::After { instance, .. }) if !is_placed => {
                 followers.entry(&instance.resource).or_default().push((id, reason));
             }

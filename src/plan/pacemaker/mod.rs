@@ -1,8 +1,14 @@
-//! Plans features that only imported clusters have. hafen cannot run them.
+//! Everything that exists only for clusters imported from Pacemaker.
 //!
-//! `remote`: nodes that are reached through a resource (remote nodes, guests, replicas of bundles) · `tickets` ·
-//! `transition`: one plan followed to its end, as Pacemaker reports it · `sequence`: its actions in a possible order ·
-//! `names`: the names of replicas in output.
+//! - `quirks`: where the planner can follow Pacemaker's rules instead of its own.
+//! - `scoring`: the computations that only `scoring: Pacemaker` needs.
+//! - `remote`: nodes that are reached through a resource (remote nodes, guests, replicas of bundles).
+//! - `tickets`: what happens when a site does not hold a ticket.
+//! - `transition`: one plan followed to its end, as Pacemaker reports it.
+//! - `sequence`: the actions of a transition in a possible order.
+//! - `names`: the names of replicas in output.
+//!
+//! hafen can plan remote nodes, bundles and tickets, but cannot run them.
 
 pub mod names;
 pub mod quirks;

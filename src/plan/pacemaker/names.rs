@@ -19,6 +19,7 @@ pub struct InstanceDisplay {
     pub has_role: bool,
 }
 
+/// What is needed to name the instances of one spec.
 pub struct DisplayNames<'a> {
     bundle_parts: BTreeMap<ResourceId, (&'a ResourceId, &'a Bundle, BundlePart)>,
     guest_connections: BTreeSet<&'a ResourceId>,
@@ -30,19 +31,17 @@ impl<'a> DisplayNames<'a> {
             bundle.parts(name).into_iter().map(move |(part, id)| (id, (name, bundle, part)))
         });
         let connections = spec.nodes.values().filter_map(|node| node.connection.as_ref());
-        let is_guest_connection = |connection: &&ResourceId| {
-            spec.resources.get(*connection).is_some_and(|connection| connection.inside.is_some())
-        };
-        Self {
-            bundle_parts: bundle_parts.collect(),
-            guest_connections: connections.filter(is_guest_connection).collect(),
-        }
+        let guest_connections = connections
+            .filter(|connection| spec.resources.get(*connection).is_some_and(|resource| resource.inside.is_some()));
+        Self { bundle_parts: bundle_parts.collect(), guest_connections: guest_connections.collect() }
     }
 
+    /// `is_unique`: the instance belongs to a globally unique clone, so its number is shown.
     pub fn display_of(&self, id: &InstanceId, is_unique: bool) -> InstanceDisplay {
         let plain_name = if is_unique { id.to_string() } else { id.resource.to_string() };
         let Some((&(name, bundle, part), number)) = self.bundle_parts.get(&id.resource).zip(id.number) else {
-            let placement_name = (!self.guest_connections.contains(&id.resource)).then(|| plain_name.clone());
+            let placement_name =
+                if self.guest_connections.contains(&id.resource) { None } else { Some(plain_name.clone()) };
             return InstanceDisplay { action_name: plain_name, placement_name, inner_node: None, has_role: true };
         };
         let inner_node_name = bundle.pacemaker_name(name, BundlePart::Connection, number);
@@ -57,7 +56,7 @@ impl<'a> DisplayNames<'a> {
         InstanceDisplay {
             action_name: part_name,
             placement_name,
-            inner_node: is_inner.then(|| NodeId::new(inner_node_name)),
+            inner_node: if is_inner { Some(NodeId::new(inner_node_name)) } else { None },
             has_role: is_inner,
         }
     }

@@ -26,11 +26,11 @@
 //!   failed while its host lived. A guest is lost with its host.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
-use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
+use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::nodes::{FenceMethod, FenceObstacle, NodeAvailability, UnavailableReason};
-use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::placer::Placer;
 use hafen_model::{ActionKind, BundlePart, InstanceId, NodeId, Reason};
-use hafen_state::OverrideKind;
+use hafen_state::{ClaimFailure, OverrideKind};
 
 /// The parameter of a connection that says how long to wait before connecting again after a failure.
 const RECONNECT_INTERVAL_PARAM: &str = "reconnect_interval";
@@ -103,12 +103,11 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
         let Some((container, inner_resource)) = container.zip(clone.inner_resource) else { continue };
         // Failures that require fencing. The node to fence is the one inside the container, so the container restarts
         // instead.
-        let needs_fencing =
-            |live_claim: &&LiveClaim<'_>| live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence);
+
         let instance_numbers: Vec<Option<u32>> = ctx.resources[inner_resource]
             .claims
             .iter()
-            .filter(needs_fencing)
+            .filter(|live_claim| live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence))
             .map(|live_claim| live_claim.key.instance.number)
             .collect();
         ctx.resources[container].instances_to_restart.extend(instance_numbers);
@@ -128,83 +127,71 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
 /// Nodes on which a managed resource has a claim.
 fn nodes_with_claims(ctx: &PlanContext<'_>) -> IndexVec<NodeIdx, bool> {
     let mut has_claims = IndexVec::filled(false, ctx.nodes.len());
-    for resource_info in ctx.resources.iter().filter(|resource_info| resource_info.is_managed) {
-        resource_info.claims.iter().for_each(|live_claim| has_claims[live_claim.node] = true);
+    let managed = ctx.resources.iter().filter(|resource_info| resource_info.is_managed);
+    for live_claim in managed.flat_map(|resource_info| &resource_info.claims).chain(&ctx.orphan_claims) {
+        has_claims[live_claim.node] = true;
     }
-    ctx.orphan_claims.iter().for_each(|live_claim| has_claims[live_claim.node] = true);
     has_claims
 }
 
+/// None: the node is not remote, or was never admitted.
 fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Option<RemoteStatus> {
     let node_info = &ctx.nodes[node];
     let access = node_info.remote_access?;
-    let boot = &node_info.state?.incarnation.boot;
+    let node_state = node_info.state?;
+    let mut status =
+        RemoteStatus { node, access, is_connected: false, has_claims, is_lost: false, is_proven_off: false };
     let Some(connection) = access.connection else {
         // The node was removed from the spec with its connection. It exists as long as that connection runs.
         let name = node_info.document.and_then(|document| document.connection.as_ref());
         let claim = ctx.orphan_claims.iter().find(|live_claim| Some(&live_claim.key.instance.resource) == name);
-        let is_connected = claim
-            .is_some_and(|live_claim| live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean());
-        return Some(RemoteStatus { node, access, is_connected, has_claims, is_lost: false, is_proven_off: false });
+        status.is_connected = claim.is_some_and(|live_claim| is_healthy(ctx, live_claim));
+        return Some(status);
     };
-    let resource_info = &ctx.resources[connection];
-    // Failures on a lost node do not count: the loss of the node caused them.
-    let failures = || {
-        let clean_claims = resource_info.claims.iter().filter(|live_claim| !ctx.nodes[live_claim.node].is_unclean());
-        clean_claims.filter_map(|live_claim| live_claim.claim.failure.as_ref())
-    };
+    let connection_info = &ctx.resources[connection];
     let has_fencing_failure = ctx.resources.iter().flat_map(|resource_info| &resource_info.claims).any(|live_claim| {
         live_claim.node == node
             && live_claim.claim.failure.as_ref().is_some_and(|failure| failure.fence && !failure.blocked)
     });
-    let is_running = |resource: ResourceIdx| {
-        ctx.resources[resource]
-            .claims
-            .iter()
-            .any(|live_claim| live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean())
-    };
-    match access.container {
-        Some(container) => {
-            let container_info = &ctx.resources[container];
-            let is_connected =
-                is_running(connection) && is_running(container) && container_info.instances_to_restart.is_empty();
-            // If there was no connection, nothing was started inside, so the loss of the host leaves nothing unknown.
-            let was_connected = !resource_info.claims.is_empty();
-            let is_ending = |live_claim: &LiveClaim<'_>| {
-                live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
-            };
-            let is_broken =
-                container_info.claims.iter().any(is_ending) || !container_info.instances_to_restart.is_empty();
-            let is_reset =
-                container_info.is_managed && (is_broken || (has_claims && !is_connected) || has_fencing_failure);
-            Some(RemoteStatus {
-                node,
-                access: RemoteAccess { is_reset, ..access },
-                is_connected,
-                has_claims,
-                is_lost: false,
-                is_proven_off: false,
-            })
-        }
-        None => {
-            let is_proven_off = node_info.state.is_some_and(|state| state.fenced_boots.contains(boot));
-            let connection_broke = failures()
-                .any(|failure| has_claims || !matches!(failure.action, ActionKind::Start | ActionKind::Probe));
-            // Without fencing, the only remedy is to connect again.
-            let is_lost = resource_info.is_managed
-                && !is_proven_off
-                && ctx.spec.cluster.fencing.enabled
-                && (connection_broke || has_fencing_failure);
-            Some(RemoteStatus {
-                node,
-                access,
-                is_connected: is_running(connection),
-                has_claims: has_claims && !is_proven_off,
-                is_lost,
-                is_proven_off,
-            })
-        }
+    status.is_connected = connection_info.claims.iter().any(|live_claim| is_healthy(ctx, live_claim));
+    if let Some(container) = access.container {
+        let container_info = &ctx.resources[container];
+        let must_restart = !container_info.instances_to_restart.is_empty();
+        status.is_connected &=
+            !must_restart && container_info.claims.iter().any(|live_claim| is_healthy(ctx, live_claim));
+        // If there was no connection, nothing was started inside, so the loss of the host leaves nothing unknown.
+        let was_connected = !connection_info.claims.is_empty();
+        let is_ending = container_info.claims.iter().any(|live_claim| {
+            live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
+        });
+        status.access.is_reset = container_info.is_managed
+            && (is_ending || must_restart || (has_claims && !status.is_connected) || has_fencing_failure);
+    } else {
+        status.is_proven_off = node_state.fenced_boots.contains(&node_state.incarnation.boot);
+        status.has_claims = has_claims && !status.is_proven_off;
+        let connection_broke = own_failures(ctx, connection).any(|failure| has_claims || is_disconnect(failure));
+        // Without fencing, the only remedy is to connect again.
+        status.is_lost = connection_info.is_managed
+            && !status.is_proven_off
+            && ctx.spec.cluster.fencing.enabled
+            && (connection_broke || has_fencing_failure);
     }
+    Some(status)
+}
+
+fn is_healthy(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
+    live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean()
+}
+
+/// The failures of a resource, without those on lost nodes, which the loss of the node has caused.
+fn own_failures<'a>(ctx: &PlanContext<'a>, resource: ResourceIdx) -> impl Iterator<Item = &'a ClaimFailure> {
+    let claims = ctx.resources[resource].claims.iter().filter(|live_claim| !ctx.nodes[live_claim.node].is_unclean());
+    claims.filter_map(|live_claim| live_claim.claim.failure.as_ref())
+}
+
+/// Whether a connection failed after it was established.
+fn is_disconnect(failure: &ClaimFailure) -> bool {
+    !matches!(failure.action, ActionKind::Start | ActionKind::Probe)
 }
 
 /// Applies the consequences of failures and shutdowns before the connections are placed.
@@ -212,21 +199,21 @@ fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
     let id = ctx.nodes[status.node].id.clone();
     ctx.nodes[status.node].remote_access = Some(status.access);
     // Do not reconnect to a node that is being shut down.
-    let is_shutting_down = matches!(&ctx.nodes[status.node].unavailability, Some(UnavailableReason::Drained(override_entry)) if override_entry.kind == OverrideKind::Shutdown);
-    if let Some(container) = status.access.container.filter(|_| status.access.is_reset) {
+    let is_shutting_down = ctx.nodes[status.node].evacuating_override() == Some(&OverrideKind::Shutdown);
+    if status.access.is_reset
+        && let Some(container) = status.access.container
+    {
         ctx.resources[container].instances_to_restart.push(None);
     }
-    if let Some(connection) = status.access.connection.filter(|_| status.access.container.is_none()) {
+    if status.access.container.is_none()
+        && let Some(connection) = status.access.connection
+    {
         let resource_info = &mut ctx.resources[connection];
-        let is_disconnect =
-            |failure: &hafen_state::ClaimFailure| !matches!(failure.action, ActionKind::Start | ActionKind::Probe);
+
         let has_failed =
             resource_info.claims.iter().any(|live_claim| live_claim.claim.failure.as_ref().is_some_and(is_disconnect));
-        let delays_reconnect = resource_info
-            .spec
-            .params
-            .get(RECONNECT_INTERVAL_PARAM)
-            .is_some_and(|delays_reconnect| delays_reconnect.trim() != "0");
+        let delays_reconnect =
+            resource_info.spec.params.get(RECONNECT_INTERVAL_PARAM).is_some_and(|interval| interval.trim() != "0");
         if has_failed && delays_reconnect {
             resource_info.stop_reason.get_or_insert(Reason::NodeLost { node: id });
         } else if is_shutting_down {
@@ -239,54 +226,54 @@ fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
 fn connections_that_will_run(ctx: &PlanContext<'_>, statuses: &[RemoteStatus]) -> Vec<bool> {
     let mut placer = Placer::new(ctx, None);
     placer.place_connections();
-    let will_run = |status: &RemoteStatus| {
-        let unit = ctx.unit_of_resource[status.access.connection?];
-        let instance_numbers = placer.placements[unit].as_ref()?;
-        let failure = || {
-            ctx.resources[status.access.connection?]
-                .claims
-                .first()
-                .and_then(|live_claim| live_claim.claim.failure.as_ref())
-        };
-        // A pinned copy may have failed, or may be on a lost node.
-        let is_on_clean_node =
-            |instance: &PlacedInstance| instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean());
-        Some(
-            instance_numbers
-                .iter()
-                .any(|instance| is_on_clean_node(instance) && !(instance.is_pinned && failure().is_some())),
-        )
-    };
-    statuses.iter().map(|status| will_run(status).unwrap_or(false)).collect()
+    statuses
+        .iter()
+        .map(|status| status.access.connection.is_some_and(|connection| will_run(&placer, connection)))
+        .collect()
+}
+
+fn will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool {
+    let ctx = placer.ctx;
+    let has_failed =
+        ctx.resources[connection].claims.first().is_some_and(|live_claim| live_claim.claim.failure.is_some());
+    // A pinned copy may have failed, or may be on a lost node.
+    placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| {
+        instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_pinned && has_failed)
+    })
+}
+
+/// Whether a remote node may still run resources, and cannot be reached to find out.
+fn stays_lost(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connect: bool) -> bool {
+    let Some(connection) = status.access.connection else { return false };
+    if status.access.container.is_some() {
+        return false;
+    }
+    if status.is_lost {
+        return true;
+    }
+    if will_connect || status.is_connected || status.is_proven_off {
+        return false;
+    }
+    let connection_info = &ctx.resources[connection];
+    let has_failed = connection_info.is_managed && own_failures(ctx, connection).next().is_some();
+    let has_unprobed = !connection_info.claims.is_empty()
+        && ctx.resources.iter().any(|resource_info| {
+            resource_info.is_managed
+                && !resource_info.needs_cluster_node
+                && resource_info.unprobed_nodes.contains(&status.node)
+        });
+    status.has_claims || has_failed || has_unprobed
 }
 
 fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_connect: bool) {
     let depends_on_connection =
         matches!(ctx.nodes[status.node].unavailability, Some(UnavailableReason::Unconnected) | None);
-    let is_guest = status.access.container.is_some() || status.access.connection.is_none();
-    let has_failed = status.access.connection.is_some_and(|connection| {
-        let resource_info = &ctx.resources[connection];
-        let has_failed_cleanly =
-            |live_claim: &LiveClaim<'_>| live_claim.claim.failure.is_some() && !ctx.nodes[live_claim.node].is_unclean();
-        resource_info.is_managed && resource_info.claims.iter().any(has_failed_cleanly)
-    });
-    let has_unprobed = || {
-        let has_claim = status.access.connection.is_some_and(|connection| !ctx.resources[connection].claims.is_empty());
-        let awaits_probe = |resource_info: &ResourceInfo<'_>| {
-            resource_info.is_managed
-                && !resource_info.needs_cluster_node
-                && resource_info.unprobed_nodes.contains(&status.node)
-        };
-        has_claim && ctx.resources.iter().any(awaits_probe)
-    };
-    let is_unreachable = !will_connect && !status.is_connected && !status.is_proven_off;
-    let stays_lost =
-        !is_guest && (status.is_lost || (is_unreachable && (status.has_claims || has_failed || has_unprobed())));
-    let availability = match (stays_lost, will_connect || status.is_connected) {
-        (true, _) => NodeAvailability::Suspect,
-        (false, true) => NodeAvailability::Online,
-        (false, false) if status.access.is_reset && status.has_claims => NodeAvailability::Online,
-        (false, false) => NodeAvailability::Absent,
+    let availability = if stays_lost(ctx, status, will_connect) {
+        NodeAvailability::Suspect
+    } else if will_connect || status.is_connected || (status.access.is_reset && status.has_claims) {
+        NodeAvailability::Online
+    } else {
+        NodeAvailability::Absent
     };
     let node_info = &mut ctx.nodes[status.node];
     node_info.availability = availability;
@@ -308,16 +295,12 @@ fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_conne
 impl PlanContext<'_> {
     /// Guests that are proven off by the stop of their container.
     pub fn reset_guests(&self) -> impl Iterator<Item = NodeIdx> {
-        let can_end = |node: &NodeIdx| {
-            let container = self.nodes[*node].remote_access.and_then(|access| access.container);
-            let claims = container.into_iter().flat_map(|container| &self.resources[container].claims);
-            claims.into_iter().all(|live_claim| {
-                let host = &self.nodes[live_claim.node];
-                !host.is_unclean() || host.fence_method == FenceMethod::Device
-            })
-        };
-        let is_reset = |node: &NodeIdx| self.nodes[*node].remote_access.is_some_and(|access| access.is_reset);
-        self.nodes.indexes().filter(is_reset).filter(can_end)
+        self.nodes.indexes().filter(|node| {
+            let Some(access) = self.nodes[*node].remote_access else { return false };
+            let container_claims = access.container.into_iter().flat_map(|container| &self.resources[container].claims);
+            let mut hosts = container_claims.map(|live_claim| &self.nodes[live_claim.node]);
+            access.is_reset && hosts.all(|host| !host.is_unclean() || host.fence_method == FenceMethod::Device)
+        })
     }
 
     /// Replicas of bundles in which everything has ended, or will end, with the container. Each is named by the node
@@ -338,17 +321,17 @@ impl PlanContext<'_> {
             for number in 0..clone_info.max_instances as u32 {
                 let claims = self.claims_of(container, Some(number));
                 let was_connected = !self.claims_of(connection, Some(number)).is_empty();
-                let is_ending = |live_claim: &LiveClaim<'_>| {
+                let must_restart = self.resources[container].instances_to_restart.contains(&Some(number));
+                let is_ending = claims.iter().any(|live_claim| {
                     let host = &self.nodes[live_claim.node];
-                    let is_broken = live_claim.claim.failure.is_some()
-                        || self.resources[container].instances_to_restart.contains(&Some(number));
-                    match host.is_unclean() {
-                        true => host.fence_method == FenceMethod::Device && was_connected,
-                        false => is_broken,
+                    if host.is_unclean() {
+                        host.fence_method == FenceMethod::Device && was_connected
+                    } else {
+                        live_claim.claim.failure.is_some() || must_restart
                     }
-                };
+                });
                 let container_is_gone = claims.is_empty() && !self.claims_of(inner_resource, Some(number)).is_empty();
-                if container_is_gone || claims.iter().any(is_ending) {
+                if container_is_gone || is_ending {
                     reset_nodes.push(NodeId::new(bundle.pacemaker_name(name, BundlePart::Connection, number)));
                 }
             }

@@ -19,15 +19,14 @@ pub struct SequencedEntry {
     pub after: BTreeSet<usize>,
 }
 
-/// The turns of the entries from 0 to `entries`, in order. Steps without an entry only connect others.
+/// The entries below `entry_count` in a possible order. Steps without an entry only connect others.
 pub fn sequence_entries(
     graph: &StepGraph,
     entry_count: usize,
     entry_of: &BTreeMap<StepIdx, usize>,
 ) -> Vec<SequencedEntry> {
     let step_count = graph.vertices().count();
-    let edges: Vec<(StepIdx, StepIdx)> =
-        graph.vertices().flat_map(|after| graph.predecessors(after).map(move |(before, _)| (before, after))).collect();
+    let edges: Vec<(StepIdx, StepIdx)> = graph.edges().collect();
     // Every step without an entry gets a number of its own.
     let entry_of_step = |vertex: StepIdx| entry_of.get(&vertex).copied().unwrap_or(entry_count + vertex.index());
     let step_ranks = vertex_ranks(step_count, edges.iter().map(|(before, after)| (before.index(), after.index())));
@@ -45,9 +44,10 @@ pub fn sequence_entries(
     let mut predecessors: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
     edges.sort_by_key(|(_, after)| sort_key(*after));
     for (earlier, later) in edges.into_iter().filter(|(earlier, later)| sort_key(*earlier) < sort_key(*later)) {
-        let direct_entries = match earlier < entry_count {
-            true => BTreeSet::from([earlier]),
-            false => predecessors.get(&earlier).cloned().unwrap_or_default(),
+        let direct_entries = if earlier < entry_count {
+            BTreeSet::from([earlier])
+        } else {
+            predecessors.get(&earlier).cloned().unwrap_or_default()
         };
         predecessors.entry(later).or_default().extend(direct_entries);
     }
@@ -70,8 +70,12 @@ struct VertexRank {
 
 fn vertex_ranks(vertex_count: usize, edges: impl Iterator<Item = (usize, usize)>) -> Vec<VertexRank> {
     let mut graph: DiGraph<(), ()> = DiGraph::new();
-    (0..vertex_count).for_each(|_| _ = graph.add_node(()));
-    edges.for_each(|(before, after)| _ = graph.add_edge(NodeIndex::new(before), NodeIndex::new(after), ()));
+    for _ in 0..vertex_count {
+        graph.add_node(());
+    }
+    for (before, after) in edges {
+        graph.add_edge(NodeIndex::new(before), NodeIndex::new(after), ());
+    }
     let mut ranks: Vec<Option<VertexRank>> = vec![None; vertex_count];
     // petgraph returns the last ones first.
     for component in kosaraju_scc(&graph).into_iter().rev() {
@@ -79,7 +83,9 @@ fn vertex_ranks(vertex_count: usize, edges: impl Iterator<Item = (usize, usize)>
         let chain_length =
             incoming.filter_map(|vertex| ranks[vertex.index()]).map(|rank| rank.chain_length + 1).max().unwrap_or(0);
         let lowest_vertex = component.iter().map(|vertex| vertex.index()).min().unwrap_or(0);
-        component.iter().for_each(|vertex| ranks[vertex.index()] = Some(VertexRank { chain_length, lowest_vertex }));
+        for vertex in component {
+            ranks[vertex.index()] = Some(VertexRank { chain_length, lowest_vertex });
+        }
     }
     ranks.into_iter().map(Option::unwrap_or_default).collect()
 }

@@ -29,6 +29,7 @@ fn ticket_status(state: &State, ticket: &str) -> TicketStatus {
     }
 }
 
+/// Applies `onLoss` for each ticket that is not held.
 pub fn apply_tickets(ctx: &mut PlanContext<'_>) {
     let spec = ctx.spec;
     for ticket in spec.tickets.values() {
@@ -46,7 +47,7 @@ pub fn apply_tickets(ctx: &mut PlanContext<'_>) {
 
 fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss, members: &[ResourceIdx]) {
     let promoted_only = ticket.role == Some(Role::Promoted);
-    let make_reason = || Reason::NoTicket { ticket: ticket.ticket.clone() };
+    let reason = Reason::NoTicket { ticket: ticket.ticket.clone() };
     let mut is_frozen = false;
     for &member in members {
         let resource_info = &mut ctx.resources[member];
@@ -66,10 +67,10 @@ fn apply_ticket_loss(ctx: &mut PlanContext<'_>, ticket: &Ticket, on_loss: OnLoss
                     ctx.ticket_fence_reasons.entry(live_claim.node).or_insert(message);
                 }
                 if !promoted_only {
-                    resource_info.stop_reason = Some(make_reason());
+                    resource_info.stop_reason = Some(reason.clone());
                 }
             }
-            OnLoss::Stop | OnLoss::Demote | OnLoss::Freeze => resource_info.stop_reason = Some(make_reason()),
+            OnLoss::Stop | OnLoss::Demote | OnLoss::Freeze => resource_info.stop_reason = Some(reason.clone()),
         }
     }
     if promoted_only && !is_frozen {

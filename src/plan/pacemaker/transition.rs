@@ -1,6 +1,6 @@
 //! `transition`: one plan from beginning to end, in the terms of people and of other planners.
 //!
-//! Input: spec and state. Output: an [`TransitionOutcome`]: what runs where once the plan has run without failures, the actions,
+//! Input: spec and state. Output: a [`TransitionOutcome`]: what runs where once the plan has run without failures, the actions,
 //! the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into a move.
 //! The serialised form serves to compare planners of Pacemaker clusters.
 //!
@@ -11,7 +11,7 @@
 //! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan
 //! would take are missing.
 
-use crate::index::{IndexVec, NodeIdx, ResourceIdx, StepIdx};
+use crate::index::{IndexVec, ResourceIdx, StepIdx};
 use crate::order::graph::{Graph, StepKind};
 use crate::order::order_with_context;
 use crate::pacemaker::names::{DisplayNames, InstanceDisplay};
@@ -20,8 +20,8 @@ use crate::pacemaker::sequence::{SequencedEntry, sequence_entries};
 use crate::place::assign::{Assignment, assign_with_context};
 use crate::place::context::PlanContext;
 use crate::place::fencing::nodes_to_fence;
-use crate::place::nodes::{FenceMethod, NodeAvailability};
-use crate::place::order_edges::{OrderEdge, order_edges};
+use crate::place::nodes::FenceMethod;
+use crate::place::order_edges::order_edges;
 use hafen_model::{InstanceId, NodeId, OrderAction, Reason, Requires, ResourceId, Role, Scoring, Spec};
 use hafen_state::{Claim, ClaimKey, Phase, State};
 use serde::{Deserialize, Serialize};
@@ -58,6 +58,16 @@ pub enum NodeRoles {
     Several(Vec<Role>),
 }
 
+impl NodeRoles {
+    fn new(mut roles: Vec<Role>) -> Self {
+        if let [role] = roles.as_slice() {
+            return Self::One(*role);
+        }
+        roles.sort();
+        Self::Several(roles)
+    }
+}
+
 /// What happens to one instance.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct TransitionAction {
@@ -75,6 +85,21 @@ pub struct TransitionAction {
     pub blocked: bool,
 }
 
+impl TransitionAction {
+    fn new(op: TransitionOp, name: &str, from: Option<&NodeId>, to: Option<&NodeId>) -> Self {
+        Self {
+            op,
+            resource: name.to_owned(),
+            from: from.cloned(),
+            to: to.cloned(),
+            from_role: None,
+            to_role: None,
+            blocked: false,
+        }
+    }
+}
+
+/// The kind of a [`TransitionAction`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TransitionOp {
@@ -112,31 +137,25 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     fenced.extend(ctx.reset_replicas());
     let graph = order_with_context(&ctx);
     let blocked = graph.blocked_with_followers();
-    let mut requirements = IndexVec::filled(Vec::new(), ctx.resources.len());
-    // What a group needs does not keep its members from migrating in Pacemaker.
-    let ordered_names: BTreeSet<&ResourceId> = spec.orders.values().map(|order| &order.then.resource).collect();
-    let is_implied_by_group = |ordering: &OrderEdge| {
-        let then = &ctx.resources[ordering.then];
-        let is_group_member = then.group.is_some() && !ordering.is_direct && !ordered_names.contains(then.id);
-        is_group_member && spec.cluster.scoring == Scoring::Pacemaker
-    };
-    let gates_start = |ordering: &&OrderEdge| {
-        ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_implied_by_group(ordering)
-    };
-    for ordering in order_edges(&ctx).iter().filter(gates_start) {
-        requirements[ordering.then].push(ordering.first);
-    }
+    let requirements = start_requirements(&ctx);
     let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced: &fenced, instances: BTreeMap::new() };
     for (key, claim) in &state.claims {
         plan.instances.entry(&key.instance).or_default().claims.push((key, claim));
     }
     // The oldest claim counts as the place that an instance comes from.
-    plan.instances.values_mut().for_each(|instance| instance.claims.sort_by_key(|(_, claim)| claim.epoch));
+    for instance in plan.instances.values_mut() {
+        instance.claims.sort_by_key(|(_, claim)| claim.epoch);
+    }
     for (vertex, step) in graph.indexed_steps() {
-        let (kind, node, reason) = (&step.kind, &step.key.node, &step.reason);
-        let planned_step = PlannedStep { vertex, kind, node, reason, is_blocked: blocked.contains(&vertex) };
+        let planned_step = PlannedStep {
+            vertex,
+            kind: &step.kind,
+            node: &step.key.node,
+            reason: &step.reason,
+            is_blocked: blocked.contains(&vertex),
+        };
         match step.kind {
-            // With `outline` the graph has no such steps; `migrates` finds the live migrations.
+            // In a preview the graph has no such steps; `can_migrate` finds the live migrations.
             StepKind::MigrateTo | StepKind::MigrateFrom => {}
             StepKind::Probe | StepKind::Fence { .. } | StepKind::Notify { .. } => {}
             StepKind::Start | StepKind::Stop | StepKind::Promote | StepKind::Demote | StepKind::Reload => {
@@ -148,9 +167,10 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     TransitionOutcome { assignment, ..outcome }
 }
 
+/// The claims and steps of one plan, by instance.
 struct TransitionPlan<'w, 'a> {
     ctx: &'w PlanContext<'a>,
-    /// By resource: the resources that it needs to start.
+    /// The resources that each resource needs to start.
     requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>>,
     fenced: &'w BTreeSet<NodeId>,
     instances: BTreeMap<&'w InstanceId, InstanceTransition<'w>>,
@@ -175,47 +195,69 @@ impl InstanceTransition<'_> {
     fn is_step_blocked(&self, kind: &StepKind, node: &NodeId) -> Option<bool> {
         self.steps.iter().find(|step| step.kind == kind && step.node == node).map(|step| step.is_blocked)
     }
+
+    /// Whether the step of this kind on this node is planned and not blocked.
     fn performs(&self, kind: &StepKind, node: &NodeId) -> bool {
         self.is_step_blocked(kind, node) == Some(false)
     }
+
     /// The steps that an action consists of.
     fn steps_of(&self, action: &TransitionAction) -> impl Iterator<Item = &PlannedStep<'_>> {
         let nodes = [action.from.clone(), action.to.clone()];
         self.steps.iter().filter(move |step| !step.is_blocked && nodes.iter().flatten().any(|node| node == step.node))
     }
+
     /// The planned start, unless it has already begun.
     fn planned_start(&self) -> Option<&PlannedStep<'_>> {
-        let has_begun = |node: &NodeId| {
-            self.claims.iter().any(|(key, claim)| &key.node == node && claim.phase == Phase::Starting)
-                && self.is_step_blocked(&StepKind::Stop, node).is_none()
-        };
-        self.steps.iter().find(|step| *step.kind == StepKind::Start && !has_begun(step.node))
+        self.steps.iter().find(|step| *step.kind == StepKind::Start && !self.is_starting_on(step.node))
+    }
+
+    fn is_starting_on(&self, node: &NodeId) -> bool {
+        self.claims.iter().any(|(key, claim)| &key.node == node && claim.phase == Phase::Starting)
+            && self.is_step_blocked(&StepKind::Stop, node).is_none()
+    }
+
+    fn performs_start(&self) -> bool {
+        self.planned_start().is_some_and(|start| !start.is_blocked)
+    }
+
+    fn performs_stop(&self) -> bool {
+        self.claims.iter().any(|(key, _)| self.performs(&StepKind::Stop, &key.node))
+    }
+
+    /// Whether the stop of a claim belongs to an earlier plan, as that of the source of a finished migration does.
+    fn is_earlier_stop(&self, claim: &Claim) -> bool {
+        claim.phase == Phase::Stopping && self.claims.len() > 1
+    }
+
+    fn key_in_phase(&self, phase: Phase) -> Option<&ClaimKey> {
+        self.claims.iter().find(|(_, claim)| claim.phase == phase).map(|(key, _)| *key)
     }
 }
 
 impl TransitionPlan<'_, '_> {
     fn outcome(&self, graph: &Graph) -> TransitionOutcome {
         let mut roles: BTreeMap<String, BTreeMap<NodeId, Vec<Role>>> = BTreeMap::new();
-        let (mut actions, mut reasons) = (Vec::new(), Vec::new());
+        let mut actions = Vec::new();
+        let mut reasons = Vec::new();
         let mut entry_of = self.fence_entries(graph);
         let names = DisplayNames::new(self.ctx.spec);
         for (id, instance) in &self.instances {
             let display = names.display_of(id, self.is_unique(id));
             let is_promotable = self.is_promotable(id) && display.has_role;
-            let placements = display.placement_name.iter().flat_map(|name| {
-                self.final_placements(instance, is_promotable).into_iter().map(move |placement| (name, placement))
-            });
-            for (name, (node, role)) in placements {
-                roles.entry(name.clone()).or_default().entry(node).or_default().push(role);
+            if let Some(name) = &display.placement_name {
+                for (node, role) in self.final_placements(instance, is_promotable) {
+                    roles.entry(name.clone()).or_default().entry(node).or_default().push(role);
+                }
             }
-            let mut instance_actions = Vec::new();
-            self.actions(&display.action_name, is_promotable, instance, &mut instance_actions);
-            for action in instance_actions {
+            for action in self.actions(&display.action_name, is_promotable, instance) {
                 let steps: Vec<&PlannedStep<'_>> = instance.steps_of(&action).collect();
                 let Some(action) = for_display(action, &display) else { continue };
                 let entry = self.fenced.len() + actions.len();
                 if !action.blocked {
-                    steps.iter().for_each(|step| _ = entry_of.entry(step.vertex).or_insert(entry));
+                    for step in &steps {
+                        entry_of.entry(step.vertex).or_insert(entry);
+                    }
                 }
                 let first_step =
                     steps.iter().min_by_key(|step| !matches!(step.kind, StepKind::Stop | StepKind::Demote));
@@ -223,15 +265,10 @@ impl TransitionPlan<'_, '_> {
                 actions.push(action);
             }
         }
-        let to_node_roles = |(node, mut node_roles): (NodeId, Vec<Role>)| match node_roles.as_slice() {
-            [role] => (node, NodeRoles::One(*role)),
-            _ => {
-                node_roles.sort();
-                (node, NodeRoles::Several(node_roles))
-            }
-        };
-        let placement =
-            roles.into_iter().map(|(name, nodes)| (name, nodes.into_iter().map(to_node_roles).collect())).collect();
+        let mut placement = BTreeMap::new();
+        for (name, nodes) in roles {
+            placement.insert(name, nodes.into_iter().map(|(node, roles)| (node, NodeRoles::new(roles))).collect());
+        }
         let unfenced = self.nodes_to_unfence();
         let sequence = sequence_entries(&graph.graph, self.fenced.len() + actions.len(), &entry_of);
         TransitionOutcome {
@@ -247,11 +284,15 @@ impl TransitionPlan<'_, '_> {
 
     /// The steps that fence a node, with the node's number in `fenced`.
     fn fence_entries(&self, graph: &Graph) -> BTreeMap<StepIdx, usize> {
-        let entry_of_fence = |(vertex, kind): (StepIdx, &StepKind)| match kind {
-            StepKind::Fence { node } => Some((vertex, self.fenced.iter().position(|fenced| fenced == node)?)),
-            _ => None,
-        };
-        graph.indexed_steps().filter_map(|(vertex, step)| entry_of_fence((vertex, &step.kind))).collect()
+        let mut entries = BTreeMap::new();
+        for (vertex, step) in graph.indexed_steps() {
+            if let StepKind::Fence { node } = &step.kind
+                && let Some(entry) = self.fenced.iter().position(|fenced| fenced == node)
+            {
+                entries.insert(vertex, entry);
+            }
+        }
+        entries
     }
 
     /// Nodes that must be unfenced before a resource that requires unfencing starts on them.
@@ -259,9 +300,14 @@ impl TransitionPlan<'_, '_> {
         if !self.ctx.resources.iter().any(|resource_info| resource_info.spec.requires == Requires::Unfencing) {
             return Vec::new();
         }
-        let is_unfenced = |node: NodeIdx| self.ctx.label(node, UNFENCED_ATTRIBUTE).is_some_and(|value| value != "0");
-        let needs_unfencing = |node: &NodeIdx| self.ctx.nodes[*node].is_available() && !is_unfenced(*node);
-        self.ctx.nodes.indexes().filter(needs_unfencing).map(|node| self.ctx.nodes[node].id.clone()).collect()
+        let mut nodes = Vec::new();
+        for (node, node_info) in self.ctx.nodes.iter_enumerated() {
+            let is_unfenced = self.ctx.label(node, UNFENCED_ATTRIBUTE).is_some_and(|value| value != "0");
+            if node_info.is_available() && !is_unfenced {
+                nodes.push(node_info.id.clone());
+            }
+        }
+        nodes
     }
 
     fn is_unique(&self, id: &InstanceId) -> bool {
@@ -292,9 +338,10 @@ impl TransitionPlan<'_, '_> {
             }
         }
         if let Some(start) = instance.planned_start().filter(|start| !start.is_blocked) {
-            let role = match self.promoted_by_next_plan(instance, start.node) {
-                true => initial_role,
-                false => self.role_after(instance, start.node, initial_role, initial_role),
+            let role = if self.promoted_by_next_plan(instance, start.node) {
+                initial_role
+            } else {
+                self.role_after(instance, start.node, initial_role, initial_role)
             };
             placements.push((start.node.clone(), role));
         }
@@ -304,26 +351,20 @@ impl TransitionPlan<'_, '_> {
     /// Whether a promoted copy restarts only because of something it needs. Pacemaker leaves its promotion to the next
     /// plan.
     fn promoted_by_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
-        let is_unchanged = |resource: ResourceIdx, claim: &Claim| {
-            let is_bundled =
-                self.ctx.resources[resource].clone.is_some_and(|clone| self.ctx.clones[clone].bundle.is_some());
-            !is_bundled && self.ctx.has_current_definition(resource, claim)
-        };
-        let is_healthy_primary = |(key, claim): &(&ClaimKey, &Claim)| {
-            let has_same_definition = self
-                .ctx
-                .resource_indexes
-                .get(&key.instance.resource)
-                .is_some_and(|resource| is_unchanged(*resource, claim));
-            &key.node == node
-                && current_role_of(claim) == Role::Promoted
-                && claim.failure.is_none()
-                && has_same_definition
-        };
-        let uses_pacemaker_scoring = self.ctx.spec.cluster.scoring == Scoring::Pacemaker;
-        uses_pacemaker_scoring && !self.fenced.contains(node) && instance.claims.iter().any(is_healthy_primary)
+        let ctx = self.ctx;
+        if ctx.spec.cluster.scoring != Scoring::Pacemaker || self.fenced.contains(node) {
+            return false;
+        }
+        let Some((key, claim)) = instance.claims.iter().find(|(key, _)| &key.node == node) else { return false };
+        let Some(&resource) = ctx.resource_indexes.get(&key.instance.resource) else { return false };
+        let is_bundled = ctx.resources[resource].clone.is_some_and(|clone| ctx.clones[clone].bundle.is_some());
+        current_role_of(claim) == Role::Promoted
+            && claim.failure.is_none()
+            && !is_bundled
+            && ctx.has_current_definition(resource, claim)
     }
 
+    /// The role of an instance on a node at the end of the plan. A demotion leads to `initial_role`.
     fn role_after(
         &self,
         instance: &InstanceTransition<'_>,
@@ -340,19 +381,18 @@ impl TransitionPlan<'_, '_> {
         }
     }
 
+    /// Whether a claim ends in this plan, by a stop or with its node.
     fn claim_ends(&self, instance: &InstanceTransition<'_>, key: &ClaimKey) -> bool {
-        let ends_by_timeout = || {
-            let node_info = self.ctx.node_indexes.get(&key.node).map(|node| &self.ctx.nodes[*node]);
-            node_info.is_some_and(|node_info| node_info.is_unclean() && node_info.fence_method == FenceMethod::Timeout)
-        };
-        self.fenced.contains(&key.node) || ends_by_timeout() || instance.performs(&StepKind::Stop, &key.node)
+        let node_info = self.ctx.node_indexes.get(&key.node).map(|node| &self.ctx.nodes[*node]);
+        let ends_by_timeout =
+            node_info.is_some_and(|node_info| node_info.is_unclean() && node_info.fence_method == FenceMethod::Timeout);
+        self.fenced.contains(&key.node) || ends_by_timeout || instance.performs(&StepKind::Stop, &key.node)
     }
 
     /// A live migration that an earlier plan began and whose target is still right: from which node, to which node.
     fn ongoing_migration<'i>(&self, instance: &'i InstanceTransition<'_>) -> Option<(&'i NodeId, &'i NodeId)> {
-        let key_in_phase =
-            |phase: Phase| instance.claims.iter().find(|(_, claim)| claim.phase == phase).map(|(key, _)| *key);
-        let (from, to) = key_in_phase(Phase::MigratingTo).zip(key_in_phase(Phase::MigratingFrom))?;
+        let from = instance.key_in_phase(Phase::MigratingTo)?;
+        let to = instance.key_in_phase(Phase::MigratingFrom)?;
         (!self.claim_ends(instance, from) && !self.claim_ends(instance, to)).then_some((&from.node, &to.node))
     }
 
@@ -363,24 +403,11 @@ impl TransitionPlan<'_, '_> {
             return false;
         };
         let Some(&resource) = self.ctx.resource_indexes.get(&key.instance.resource) else { return false };
-        let resource_info = &self.ctx.resources[resource];
-        let is_clean = |node: &NodeId| {
-            self.ctx.node_indexes.get(node).is_some_and(|node| {
-                let node_info = &self.ctx.nodes[*node];
-                node_info.availability == NodeAvailability::Online && !node_info.is_unclean()
-            })
-        };
-        let is_migratable = resource_info.spec.migratable
-            && resource_info.is_managed
-            && resource_info.clone.is_none()
-            && claim.phase == Phase::Running
-            && claim.failure.is_none()
-            && self.ctx.has_current_definition(resource, claim)
+        let Some(&source) = self.ctx.node_indexes.get(&key.node) else { return false };
+        let Some(&target) = self.ctx.node_indexes.get(start.node) else { return false };
+        let is_migratable = self.ctx.is_migratable(resource, claim, source, target)
             && !start.is_blocked
-            && instance.performs(&StepKind::Stop, &key.node)
-            && &key.node != start.node
-            && is_clean(&key.node)
-            && is_clean(start.node);
+            && instance.performs(&StepKind::Stop, &key.node);
         if !is_migratable || visited.contains(&resource) {
             return is_migratable;
         }
@@ -388,110 +415,114 @@ impl TransitionPlan<'_, '_> {
         self.requirements[resource].iter().all(|first| self.allows_migration(*first, visited))
     }
 
+    /// Whether what happens to the resource `first` lets its dependants migrate live.
     fn allows_migration(&self, first: ResourceIdx, visited: &mut Vec<ResourceIdx>) -> bool {
         let id = self.ctx.resources[first].id;
         let range_start = InstanceId { resource: id.clone(), number: None };
         let entries =
             self.instances.range::<InstanceId, _>(&range_start..).take_while(|(other, _)| &other.resource == id);
         let instances: Vec<&InstanceTransition<'_>> = entries.map(|(_, instance)| instance).collect();
-        let stops = |instance: &&InstanceTransition<'_>| {
-            instance.claims.iter().any(|(key, _)| instance.performs(&StepKind::Stop, &key.node))
-        };
-        let starts =
-            |instance: &&InstanceTransition<'_>| instance.planned_start().is_some_and(|start| !start.is_blocked);
-        match self.ctx.resources[first].clone {
-            Some(_) => !(instances.iter().any(stops) && instances.iter().any(starts)),
-            None => instances
-                .iter()
-                .all(|instance| !stops(instance) || !starts(instance) || self.can_migrate(instance, visited)),
+        if self.ctx.resources[first].clone.is_some() {
+            let any_stops = instances.iter().any(|instance| instance.performs_stop());
+            return !(any_stops && instances.iter().any(|instance| instance.performs_start()));
         }
+        instances.iter().all(|instance| {
+            !instance.performs_stop() || !instance.performs_start() || self.can_migrate(instance, visited)
+        })
     }
 
-    fn actions(
-        &self,
-        name: &str,
-        is_promotable: bool,
-        instance: &InstanceTransition<'_>,
-        actions: &mut Vec<TransitionAction>,
-    ) {
-        let shown_role = |shown_role: Role| is_promotable.then_some(shown_role);
+    /// The actions of one instance, under this name.
+    fn actions(&self, name: &str, is_promotable: bool, instance: &InstanceTransition<'_>) -> Vec<TransitionAction> {
         let initial_role = if is_promotable { Role::Unpromoted } else { Role::Started };
-        let new_action = |op, from: Option<&NodeId>, to: Option<&NodeId>| TransitionAction {
-            op,
-            resource: name.to_owned(),
-            from: from.cloned(),
-            to: to.cloned(),
-            from_role: None,
-            to_role: None,
-            blocked: false,
-        };
-        let ending_claims: Vec<&(&ClaimKey, &Claim)> =
-            instance.claims.iter().filter(|(key, _)| self.claim_ends(instance, key)).collect();
+        let (ending_claims, lasting_claims): (Vec<_>, Vec<_>) =
+            instance.claims.iter().copied().partition(|(key, _)| self.claim_ends(instance, key));
+        let mut actions = Vec::new();
         let start = instance.planned_start();
-        // If a finished migration still has to stop its source, that stop belongs to the earlier plan.
-        let is_earlier_stop = |claim: &Claim| claim.phase == Phase::Stopping && instance.claims.len() > 1;
-        if let Some(start) = start.filter(|start| !start.is_blocked) {
-            // If the instance is active more than once, it comes from the node with the oldest claim.
-            let claim_on_target = ending_claims.iter().find(|(key, _)| &key.node == start.node);
-            let source_claim = claim_on_target
-                .filter(|_| ending_claims.iter().filter(|(_, claim)| !is_earlier_stop(claim)).count() < 2)
-                .or(ending_claims.first());
-            let final_role = self.role_after(instance, start.node, initial_role, initial_role);
-            let op = match source_claim {
-                Some(_) if self.can_migrate(instance, &mut Vec::new()) => TransitionOp::Migrate,
-                None if final_role == Role::Promoted => TransitionOp::Promote,
-                None => TransitionOp::Start,
-                Some(_) if ending_claims.iter().any(|(_, claim)| claim.failure.is_some()) => TransitionOp::Recover,
-                Some((key, _)) if &key.node == start.node => TransitionOp::Restart,
-                Some(_) => TransitionOp::Move,
-            };
-            let mut action = new_action(op, source_claim.map(|(key, _)| &key.node), Some(start.node));
-            if op == TransitionOp::Start && instance.is_step_blocked(&StepKind::Promote, start.node) == Some(true) {
-                // The start happens, but the promotion after it is blocked.
-                (action.op, action.blocked) = (TransitionOp::Promote, true);
-            }
-            action.from_role = source_claim.and_then(|(_, claim)| shown_role(current_role_of(claim)));
-            action.to_role = shown_role(final_role);
-            actions.push(action);
+        if let Some(start) = start
+            && !start.is_blocked
+        {
+            actions.push(self.start_action(name, instance, start.node, &ending_claims, initial_role));
         } else {
-            // An unmanaged instance goes down with its node, but that is not a stop action.
-            let is_shown =
-                |key: &ClaimKey| self.is_managed(&key.instance) || instance.performs(&StepKind::Stop, &key.node);
-            for (key, claim) in ending_claims.iter().filter(|(key, claim)| !is_earlier_stop(claim) && is_shown(key)) {
-                let mut action = new_action(TransitionOp::Stop, Some(&key.node), None);
-                action.from_role = shown_role(current_role_of(claim));
-                actions.push(action);
+            for (key, claim) in ending_claims {
+                // An unmanaged instance goes down with its node, but that is not a stop action.
+                let is_shown = self.is_managed(&key.instance) || instance.performs(&StepKind::Stop, &key.node);
+                if is_shown && !instance.is_earlier_stop(claim) {
+                    let action = TransitionAction::new(TransitionOp::Stop, name, Some(&key.node), None);
+                    actions.push(TransitionAction { from_role: Some(current_role_of(claim)), ..action });
+                }
             }
             if let Some(start) = start {
-                let mut action = new_action(TransitionOp::Start, None, Some(start.node));
-                action.to_role = shown_role(self.role_after(instance, start.node, initial_role, initial_role));
-                action.blocked = true;
-                actions.push(action);
+                let action = TransitionAction::new(TransitionOp::Start, name, None, Some(start.node));
+                let to_role = Some(self.role_after(instance, start.node, initial_role, initial_role));
+                actions.push(TransitionAction { to_role, blocked: true, ..action });
             }
         }
         if let Some((from, to)) = self.ongoing_migration(instance) {
-            actions.push(new_action(TransitionOp::Migrate, Some(from), Some(to)));
+            actions.push(TransitionAction::new(TransitionOp::Migrate, name, Some(from), Some(to)));
         }
-        for (key, claim) in instance.claims.iter().filter(|(key, _)| !self.claim_ends(instance, key)) {
+        for (key, claim) in lasting_claims {
             if instance.is_step_blocked(&StepKind::Stop, &key.node) == Some(true) {
-                actions
-                    .push(TransitionAction { blocked: true, ..new_action(TransitionOp::Stop, Some(&key.node), None) });
+                let action = TransitionAction::new(TransitionOp::Stop, name, Some(&key.node), None);
+                actions.push(TransitionAction { blocked: true, ..action });
             }
             if let Some(op) = in_place_op(instance, key, claim) {
-                let mut action = new_action(op, Some(&key.node), Some(&key.node));
-                let current_role = current_role_of(claim);
-                action.from_role = shown_role(current_role);
-                action.to_role = shown_role(self.role_after(instance, &key.node, current_role, initial_role));
+                let mut action = TransitionAction::new(op, name, Some(&key.node), Some(&key.node));
+                action.from_role = Some(current_role_of(claim));
+                action.to_role = Some(self.role_after(instance, &key.node, current_role_of(claim), initial_role));
                 actions.push(action);
             }
         }
+        if !is_promotable {
+            for action in &mut actions {
+                action.from_role = None;
+                action.to_role = None;
+            }
+        }
+        actions
+    }
+
+    /// The action that ends with a start on `node`. It includes the stop of one of the ending claims, if there are any.
+    fn start_action(
+        &self,
+        name: &str,
+        instance: &InstanceTransition<'_>,
+        node: &NodeId,
+        ending_claims: &[(&ClaimKey, &Claim)],
+        initial_role: Role,
+    ) -> TransitionAction {
+        // If the instance is active more than once, it comes from the node with the oldest claim.
+        let is_multiply_active = ending_claims.iter().filter(|(_, claim)| !instance.is_earlier_stop(claim)).count() > 1;
+        let source_claim = match ending_claims.iter().find(|(key, _)| &key.node == node) {
+            Some(claim_on_target) if !is_multiply_active => Some(claim_on_target),
+            Some(_) | None => ending_claims.first(),
+        };
+        let final_role = self.role_after(instance, node, initial_role, initial_role);
+        let op = match source_claim {
+            Some(_) if self.can_migrate(instance, &mut Vec::new()) => TransitionOp::Migrate,
+            None if final_role == Role::Promoted => TransitionOp::Promote,
+            None => TransitionOp::Start,
+            Some(_) if ending_claims.iter().any(|(_, claim)| claim.failure.is_some()) => TransitionOp::Recover,
+            Some((key, _)) if &key.node == node => TransitionOp::Restart,
+            Some(_) => TransitionOp::Move,
+        };
+        let mut action = TransitionAction::new(op, name, source_claim.map(|(key, _)| &key.node), Some(node));
+        if op == TransitionOp::Start && instance.is_step_blocked(&StepKind::Promote, node) == Some(true) {
+            // The start happens, but the promotion after it is blocked.
+            action.op = TransitionOp::Promote;
+            action.blocked = true;
+        }
+        action.from_role = source_claim.map(|(_, claim)| current_role_of(claim));
+        action.to_role = Some(final_role);
+        action
     }
 }
 
 /// Rewrites an action for output; None: the action is left out.
 fn for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Option<TransitionAction> {
     if let Some(inner_node) = &display.inner_node {
-        (action.from, action.to) = (action.from.map(|_| inner_node.clone()), action.to.map(|_| inner_node.clone()));
+        for node in [&mut action.from, &mut action.to].into_iter().flatten() {
+            node.clone_from(inner_node);
+        }
     }
     if !display.has_role {
         // Only the resource inside the container has a role.
@@ -512,15 +543,17 @@ fn for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Optio
 
 /// What is done to an instance that goes on running.
 fn in_place_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
-    let performs = |kind: &StepKind| instance.performs(kind, &key.node);
     // A step that is already under way is not part of this plan.
-    let promotes = performs(&StepKind::Promote) && claim.phase != Phase::Promoting;
-    let demotes = performs(&StepKind::Demote) && claim.role == Role::Promoted;
-    match (demotes, promotes) {
-        (true, true) => Some(TransitionOp::Repromote),
-        (true, false) => Some(TransitionOp::Demote),
-        (false, true) => Some(TransitionOp::Promote),
-        (false, false) => performs(&StepKind::Reload).then_some(TransitionOp::Reload),
+    let promotes = instance.performs(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
+    let demotes = instance.performs(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
+    if demotes && promotes {
+        Some(TransitionOp::Repromote)
+    } else if demotes {
+        Some(TransitionOp::Demote)
+    } else if promotes {
+        Some(TransitionOp::Promote)
+    } else {
+        instance.performs(&StepKind::Reload, &key.node).then_some(TransitionOp::Reload)
     }
 }
 
@@ -537,4 +570,20 @@ fn current_role_of(claim: &Claim) -> Role {
         | Phase::Migrated
         | Phase::Reloading => claim.role,
     }
+}
+
+/// The resources that each resource needs to start, as far as they can keep it from migrating.
+fn start_requirements(ctx: &PlanContext<'_>) -> IndexVec<ResourceIdx, Vec<ResourceIdx>> {
+    let mut requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>> = IndexVec::filled(Vec::new(), ctx.resources.len());
+    let ordered_names: BTreeSet<&ResourceId> = ctx.spec.orders.values().map(|order| &order.then.resource).collect();
+    for ordering in order_edges(ctx) {
+        let then = &ctx.resources[ordering.then];
+        // What a group needs does not keep its members from migrating in Pacemaker.
+        let is_implied_by_group = then.group.is_some() && !ordering.is_direct && !ordered_names.contains(then.id);
+        let is_ignored = is_implied_by_group && ctx.spec.cluster.scoring == Scoring::Pacemaker;
+        if ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_ignored {
+            requirements[ordering.then].push(ordering.first);
+        }
+    }
+    requirements
 }
