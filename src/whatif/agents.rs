@@ -5,10 +5,10 @@
 //! A copy of a promotable clone allows its promotion by a score. A copy that ran when a step began has the data. One
 //! that the step started is empty, so it is promoted only if no other copy can be.
 //!
-//! Agents such as `ocf:pacemaker:ping` tell on every node where they run that all is well there.
+//! Agents such as `ocf:pacemaker:ping` report on every node where they run that all is well there.
 
 use hafen_model::{AgentRef, NodeId, NodeSelector, Resource, Rule, Spec};
-use hafen_state::{NodeState, Phase, State};
+use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The promotion score of a copy that has the data.
@@ -33,7 +33,7 @@ impl SimulatedReplicas {
         Self { existing: running_replicas(spec, state), newly_started: BTreeSet::new() }
     }
 
-    /// Begins a step. Since the last one, new copies have caught up.
+    /// Begins a step. The copies that the last step started have the data by now.
     pub fn begin_step(&mut self, spec: &Spec, state: &mut State) {
         let current = Self::from_state(spec, state);
         for stopped in self.existing.union(&self.newly_started).filter(|replica| !current.existing.contains(*replica)) {
@@ -57,7 +57,7 @@ impl SimulatedReplicas {
     }
 }
 
-/// Lets every copy that runs have the data.
+/// Marks every running copy as having the data.
 pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
     for replica in running_replicas(spec, state) {
         set_promotion_score(state, &replica, IN_SYNC_SCORE);
@@ -65,7 +65,7 @@ pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
     mark_replicas_in_sync(state);
 }
 
-/// Lets the `promoteIf` of all running copies say yes.
+/// Records that `promoteIf` has succeeded for all running copies.
 pub fn mark_replicas_in_sync(state: &mut State) {
     let with_primary: Vec<_> =
         state.primaries.keys().filter(|resource| state.serving_primary(resource).is_some()).cloned().collect();
@@ -80,9 +80,8 @@ fn running_replicas(spec: &Spec, state: &State) -> BTreeSet<ReplicaScoreKey> {
     for (name, clone) in spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some()) {
         for member in spec.primitives_of(name) {
             replicas.extend(state.claims_of(member).map(|(key, _)| {
-                let number = key.instance.number.filter(|_| clone.globally_unique);
-                let suffix = number.map_or_else(String::new, |number| format!(":{number}"));
-                (key.node.clone(), format!("master-{member}{suffix}"))
+                let number = if clone.globally_unique { key.instance.number } else { None };
+                (key.node.clone(), hafen_plan::promotion_attribute_name(member, number))
             }));
         }
     }
@@ -156,12 +155,7 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
     let mut unset = BTreeMap::new();
     let reported: BTreeSet<String> =
         spec.resources.values().filter_map(attribute_set_by).map(|(name, _)| name).collect();
-    let is_set = |name: &str| {
-        let is_label = spec.nodes.values().any(|node| node.labels.contains_key(name));
-        let has_attribute =
-            |node: &NodeState| node.attributes.contains_key(name) || node.permanent_attributes.contains_key(name);
-        is_label || reported.contains(name) || state.nodes.values().any(has_attribute)
-    };
+
     for (location, document) in &spec.locations {
         let NodeSelector::Rule(rule) = &document.nodes else { continue };
         let mut rules = vec![rule];
@@ -169,7 +163,11 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
             match rule {
                 Rule::All(operands) | Rule::Any(operands) => rules.extend(operands),
                 // The planner itself knows names such as `#uname`.
-                Rule::Label(comparison) if !comparison.key.starts_with('#') && !is_set(&comparison.key) => {
+                Rule::Label(comparison)
+                    if !comparison.key.starts_with('#')
+                        && !reported.contains(&comparison.key)
+                        && !is_set_on_any_node(spec, state, &comparison.key) =>
+                {
                     unset.entry(comparison.key.clone()).or_insert_with(|| location.clone());
                 }
                 Rule::Label(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => {}
@@ -179,19 +177,31 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
     unset
 }
 
+/// Whether some node has a label or an attribute of this name.
+fn is_set_on_any_node(spec: &Spec, state: &State, name: &str) -> bool {
+    spec.nodes.values().any(|node| node.labels.contains_key(name))
+        || state
+            .nodes
+            .values()
+            .any(|node| node.attributes.contains_key(name) || node.permanent_attributes.contains_key(name))
+}
+
 /// The attribute that an agent sets if all is well, and its value. None: the agent sets none.
 fn attribute_set_by(resource: &Resource) -> Option<(String, String)> {
     let AgentRef::Ocf { provider, name } = &resource.agent else { return None };
     let param = |name: &str| resource.params.get(name).map(String::as_str).filter(|value| !value.is_empty());
-    let multiplier = || param("multiplier").and_then(|value| value.parse::<i64>().ok()).unwrap_or(1);
+    let multiplier = param("multiplier").and_then(|value| value.parse::<i64>().ok()).unwrap_or(1);
     let (attribute, value) = match (provider.as_str(), name.as_str()) {
         ("pacemaker", "ping") => {
             let host_count = param("host_list").unwrap_or_default().split_whitespace().count() as i64;
-            (param("name").unwrap_or("pingd").to_owned(), multiplier().saturating_mul(host_count).to_string())
+            (param("name").unwrap_or("pingd").to_owned(), multiplier.saturating_mul(host_count).to_string())
         }
         ("heartbeat", "ethmonitor") => {
-            let default_name = || Some(format!("ethmonitor-{}", param("interface")?));
-            (param("name").map(str::to_owned).or_else(default_name)?, multiplier().to_string())
+            let name = match param("name") {
+                Some(name) => name.to_owned(),
+                None => format!("ethmonitor-{}", param("interface")?),
+            };
+            (name, multiplier.to_string())
         }
         ("pacemaker", "attribute") => (param("name")?.to_owned(), param("active_value").unwrap_or("1").to_owned()),
         ("pacemaker", "HealthCPU") => ("#health-cpu".to_owned(), "green".to_owned()),

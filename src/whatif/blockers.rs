@@ -1,16 +1,17 @@
 //! Finds the reasons why resources do not run, and the lines of the manifests that say so.
 //!
-//! Input: a spec, a state, and the nodes that are reached. Output: a [`UnplacedResource`] for each resource that is asked for.
+//! Input: a spec, a state, and the nodes that are reachable. Output: an [`UnplacedResource`] for each resource that is asked for.
 //! What all questions have in common is computed once.
 
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
-use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Spec};
+use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Score, Spec};
 use hafen_plan::{self as plan, ObstacleCause, ObstacleFinder, ObstacleHint, Verdict};
 use hafen_state::State;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 
+/// Explains unplaced resources in one state.
 pub(super) struct BlockerFinder<'a> {
     spec: &'a Spec,
     state: &'a State,
@@ -58,7 +59,8 @@ impl<'a> BlockerFinder<'a> {
 
 /// What the planner waits for, by resource. This is the reason if nothing forbids the remaining nodes.
 fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reason> {
-    let (assignment, graph) = (plan::assign(spec, state), plan::order_without_notices(spec, state));
+    let assignment = plan::assign(spec, state);
+    let graph = plan::order_without_notices(spec, state);
     let mut reasons = BTreeMap::new();
     for (id, verdict) in assignment.verdicts.iter().chain(graph.verdicts()) {
         if let Verdict::Wait(reason) | Verdict::Blocked(reason) = verdict {
@@ -78,9 +80,10 @@ fn add_unfenceable_blockers(
 ) {
     for (key, _) in state.claims_of(resource) {
         let Some(reason) = connectivity.unfenceable.get(&key.node) else { continue };
-        let origin = match spec.cluster.fencing.enabled {
-            true => spec.origin(Kind::Node, key.node.as_str()),
-            false => spec.origin(Kind::Cluster, &spec.cluster.name),
+        let origin = if spec.cluster.fencing.enabled {
+            spec.origin(Kind::Node, key.node.as_str())
+        } else {
+            spec.origin(Kind::Cluster, &spec.cluster.name)
         };
         blockers.insert(PlacementBlocker {
             node: Some(key.node.clone()),
@@ -111,9 +114,7 @@ fn add_promotion_blockers(
 ) {
     let Some(explanation) = plan::explain(spec, state, resource) else { return };
     for instance in explanation.promotion.iter().filter(|instance| !instance.promoted) {
-        for contribution in
-            instance.contributions.iter().filter(|contribution| contribution.score < hafen_model::Score::ZERO)
-        {
+        for contribution in instance.contributions.iter().filter(|contribution| contribution.score < Score::ZERO) {
             blockers.insert(PlacementBlocker {
                 node: Some(instance.node.clone()),
                 reason: format!("{} is not promoted on {}: {}", instance.instance, instance.node, contribution.what),
@@ -149,23 +150,26 @@ fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfal
     PlacementBlocker { node: None, reason, origin, hint: None }
 }
 
-/// The place of the Order or Group that starts `first` before `then`.
+/// The origin of the Order or Group that starts `first` before `then`.
 fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) -> Option<&'a Origin> {
-    let contains =
-        |name: &ResourceId, member: &ResourceId| name == member || spec.primitives_of(name).contains(&member);
-    let order = spec.orders.iter().find(|(_, order)| {
-        contains(&order.then.resource, then)
-            && std::iter::once(&order.first)
-                .chain(&order.alternatives)
-                .any(|end| contains(&end.resource, &first.resource))
-    });
-    let shared_group =
-        || spec.group_of(then).filter(|shared_group| spec.group_of(&first.resource) == Some(*shared_group));
-    match order {
-        // One Order document can become several orders, named NAME, NAME.2, NAME.3 and so on.
-        Some((name, _)) => spec
-            .origin(Kind::Order, name)
-            .or_else(|| spec.origin(Kind::Order, name.rsplit_once('.').map_or(name, |(document, _)| document))),
-        None => spec.origin(Kind::Group, shared_group()?.as_str()),
+    for (name, order) in &spec.orders {
+        let mut first_ends = std::iter::once(&order.first).chain(&order.alternatives);
+        if covers(spec, &order.then.resource, then)
+            && first_ends.any(|end| covers(spec, &end.resource, &first.resource))
+        {
+            // One Order document can become several orders, named NAME, NAME.2, NAME.3 and so on.
+            let document = name.rsplit_once('.').map_or(name.as_str(), |(document, _)| document);
+            return spec.origin(Kind::Order, name).or_else(|| spec.origin(Kind::Order, document));
+        }
     }
+    let group = spec.group_of(then)?;
+    if spec.group_of(&first.resource) != Some(group) {
+        return None;
+    }
+    spec.origin(Kind::Group, group.as_str())
+}
+
+/// Whether `name` is this resource, or a group or clone that contains it.
+fn covers(spec: &Spec, name: &ResourceId, resource: &ResourceId) -> bool {
+    name == resource || spec.primitives_of(name).contains(&resource)
 }

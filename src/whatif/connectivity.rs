@@ -1,6 +1,6 @@
 //! Finds which nodes hear each other and whether there is a quorum, after some parts of the cluster have failed.
 //!
-//! Input: a spec and the [`FailedComponents`] parts. Output: the [`Connectivity`]: whether a majority of the voters remains, which nodes
+//! Input: a spec and the [`FailedComponents`]. Output: the [`Connectivity`]: whether a majority of the voters remains, which nodes
 //! it does not hear, and how each of these can be proven off.
 //!
 //! Two nodes hear each other if both have an address in the same working network. The majority is the set of nodes that
@@ -9,7 +9,7 @@
 //!
 //! Nodes without addresses, as in imported clusters, are always heard. Remote nodes are ignored here.
 
-use hafen_model::{DeviceId, FencingDevice, NodeId, NodeRole, Spec};
+use hafen_model::{DeviceId, FencingDevice, NodeDefinition, NodeId, NodeRole, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
@@ -85,52 +85,68 @@ impl Connectivity {
 
 /// Works out the situation after these parts have failed.
 pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivity {
-    let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-    let powered_on = || members().filter(|(name, _)| !failed.nodes.contains(*name));
-    let voter_count = members().filter(|(_, node)| node.role.votes()).count();
-    let hears = |a: &NodeId, b: &NodeId| a == b || share_working_link(spec, failed, a, b);
-    let heard_by = |leader: &NodeId| -> BTreeSet<NodeId> {
-        powered_on().filter(|(name, _)| hears(leader, name)).map(|(name, _)| name.clone()).collect()
-    };
-    let votes_of = |partition: &BTreeSet<NodeId>| {
-        partition.iter().filter(|name| spec.nodes.get(*name).is_some_and(|node| node.role.votes())).count()
-    };
-    let mut largest: (usize, BTreeSet<NodeId>) = (0, BTreeSet::new());
-    for (leader, _) in powered_on().filter(|(_, node)| node.role.votes()) {
-        let partition = heard_by(leader);
-        let votes = votes_of(&partition);
-        if (votes, partition.len()) > (largest.0, largest.1.len()) {
-            largest = (votes, partition);
-        }
-    }
-    let has_quorum = largest.0 * 2 > voter_count;
-    let powered_off = members().map(|(name, _)| name).filter(|name| failed.nodes.contains(*name)).cloned().collect();
-    let cut_off = match has_quorum {
-        true => powered_on().map(|(name, _)| name).filter(|name| !largest.1.contains(*name)).cloned().collect(),
-        false => BTreeSet::new(),
-    };
+    let voter_count = cluster_nodes(spec).filter(|(_, node)| node.role.votes()).count();
+    let majority = largest_partition(spec, failed);
     let mut connectivity = Connectivity {
-        has_quorum,
-        votes: (largest.0, voter_count),
-        powered_off,
-        cut_off,
+        has_quorum: majority.votes * 2 > voter_count,
+        votes: (majority.votes, voter_count),
+        powered_off: BTreeSet::new(),
+        cut_off: BTreeSet::new(),
         unfenceable: BTreeMap::new(),
     };
-    let unfenceable = connectivity.lost_nodes().filter_map(|name| match fence_proof(spec, name, &failed.devices) {
-        FenceProof::Impossible(reason) => Some((name.clone(), reason)),
-        FenceProof::Device | FenceProof::Watchdog => None,
-    });
-    connectivity.unfenceable = unfenceable.collect();
+    for (name, _) in cluster_nodes(spec) {
+        if failed.nodes.contains(name) {
+            connectivity.powered_off.insert(name.clone());
+        } else if connectivity.has_quorum && !majority.nodes.contains(name) {
+            connectivity.cut_off.insert(name.clone());
+        } else {
+            continue;
+        }
+        if let FenceProof::Impossible(reason) = fence_proof(spec, name, &failed.devices) {
+            connectivity.unfenceable.insert(name.clone(), reason);
+        }
+    }
     connectivity
 }
 
-fn share_working_link(spec: &Spec, failed: &FailedComponents, a: &NodeId, b: &NodeId) -> bool {
-    let link_count = |name: &NodeId| spec.nodes.get(name).map_or(0, |node| node.addresses.len());
-    let (a, b) = (link_count(a), link_count(b));
-    if a == 0 || b == 0 || failed.links.is_empty() {
-        return true;
+/// The nodes that run a daemon, which are all but the remote ones.
+pub(super) fn cluster_nodes(spec: &Spec) -> impl Iterator<Item = (&NodeId, &NodeDefinition)> + Clone {
+    spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote)
+}
+
+/// The nodes that one voter hears.
+#[derive(Default)]
+struct Partition<'a> {
+    votes: usize,
+    nodes: BTreeSet<&'a NodeId>,
+}
+
+/// The partition with the most votes and, of several such, the most nodes.
+fn largest_partition<'a>(spec: &'a Spec, failed: &FailedComponents) -> Partition<'a> {
+    let powered_on = cluster_nodes(spec).filter(|(name, _)| !failed.nodes.contains(*name));
+    let mut largest = Partition::default();
+    for (leader, _) in powered_on.clone().filter(|(_, node)| node.role.votes()) {
+        let mut partition = Partition::default();
+        for (name, node) in powered_on.clone() {
+            if name == leader || share_working_link(spec, failed, leader, name) {
+                partition.nodes.insert(name);
+                partition.votes += usize::from(node.role.votes());
+            }
+        }
+        if (partition.votes, partition.nodes.len()) > (largest.votes, largest.nodes.len()) {
+            largest = partition;
+        }
     }
-    (0..a.min(b)).any(|link| !failed.links.contains(&link))
+    largest
+}
+
+fn share_working_link(spec: &Spec, failed: &FailedComponents, a: &NodeId, b: &NodeId) -> bool {
+    let shared_link_count = link_count(spec, a).min(link_count(spec, b));
+    shared_link_count == 0 || (0..shared_link_count).any(|link| !failed.links.contains(&link))
+}
+
+fn link_count(spec: &Spec, node: &NodeId) -> usize {
+    spec.nodes.get(node).map_or(0, |node| node.addresses.len())
 }
 
 /// The node's fencing levels that a cluster can run, and that work without these devices.
@@ -140,8 +156,15 @@ pub(super) fn working_fence_levels(
     failed_devices: &BTreeSet<DeviceId>,
 ) -> Vec<Vec<DeviceId>> {
     let levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();
-    let is_unusable = |device: &DeviceId| failed_devices.contains(device) || is_unsupported_device(spec, device);
-    levels.iter().filter(|level| !level.is_empty() && !level.iter().any(is_unusable)).cloned().collect()
+    let mut working = Vec::new();
+    for level in levels {
+        let is_broken =
+            level.iter().any(|device| failed_devices.contains(device) || is_unsupported_device(spec, device));
+        if !level.is_empty() && !is_broken {
+            working.push(level.clone());
+        }
+    }
+    working
 }
 
 fn is_unsupported_device(spec: &Spec, device: &DeviceId) -> bool {
@@ -152,14 +175,14 @@ fn is_unsupported_device(spec: &Spec, device: &DeviceId) -> bool {
 pub(super) fn fence_proof(spec: &Spec, node: &NodeId, failed_devices: &BTreeSet<DeviceId>) -> FenceProof {
     let policy = &spec.cluster.fencing;
     if !policy.enabled {
-        // `assumeOff` is not a proof. This ignores it, although a running cluster waits for that time and then takes
-        // the node to be off.
+        // A running cluster takes the node to be off after `assumeOff`. That is no proof, so it does not count here.
         return FenceProof::Impossible(UnfenceableReason::FencingDisabled);
     }
     let levels = working_fence_levels(spec, node, failed_devices);
-    let is_watchdog = |device: &DeviceId| spec.devices.get(device).is_some_and(FencingDevice::is_watchdog);
+
     if !levels.is_empty() {
-        let is_watchdog_only = levels.iter().all(|level| level.iter().all(is_watchdog));
+        let is_watchdog_only =
+            levels.iter().flatten().all(|device| spec.devices.get(device).is_some_and(FencingDevice::is_watchdog));
         return if is_watchdog_only { FenceProof::Watchdog } else { FenceProof::Device };
     }
     let all_levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();

@@ -6,27 +6,27 @@
 //! There are two reasons why losses are equal. First, a plan depends only on the lost nodes, and on which of them
 //! cannot be proven off. So the loss of a fencing device alone changes nothing, and the loss of a rack with one node
 //! equals the loss of that node. Second, some neighbouring nodes can replace each other: they have the same role,
-//! labels, capacity, constraints, attributes and running copies. For such a group only the number of lost nodes
+//! labels, capacity, constraints, attributes and running copies. For such a class only the number of lost nodes
 //! matters. They must be neighbours in order of name, because the planner breaks ties by name: only then does it take
 //! the remaining nodes in the same order.
 //!
 //! A resource with a single copy runs on one node only. So a node that runs such a resource equals no other node.
 
 use crate::connectivity::Connectivity;
-use hafen_model::{NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
+use hafen_model::{MonitorResult, NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The effect of a loss.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LossEffect {
-    /// The number of lost nodes in each group of equal nodes. All lost nodes can be proven off.
+    /// The number of lost nodes in each class of equivalent nodes. All lost nodes can be proven off.
     CountsByClass(BTreeMap<usize, usize>),
     /// The lost nodes, and those of them that cannot be proven off.
     NamedNodes(BTreeSet<NodeId>, BTreeSet<NodeId>),
 }
 
-/// The number of each node's group. Nodes in the same group are equal.
+/// The number of each node's class. Nodes in the same class can replace each other.
 pub(super) struct EquivalentNodes(BTreeMap<NodeId, usize>);
 
 impl EquivalentNodes {
@@ -79,30 +79,32 @@ fn are_nodes_equivalent(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> b
         NodeSelector::Labels(_) | NodeSelector::Rule(_) => true,
     });
     let have_no_history = state.history.keys().all(|key| &key.node != a && &key.node != b);
-    let missing_agents_on = |node: &NodeId| -> BTreeSet<&ResourceId> {
-        let is_not_installed = |reading| reading == hafen_model::MonitorResult::NotInstalled;
-        let probes = state.probes.iter().filter(|(key, probe)| &key.node == node && is_not_installed(probe.reading));
-        probes.map(|(key, _)| &key.resource).collect()
-    };
+
     same_documents
         && same_state
         && same_locations
         && have_no_history
-        && missing_agents_on(a) == missing_agents_on(b)
+        && missing_agents_on(state, a) == missing_agents_on(state, b)
         && run_same_instances(spec, state, a, b)
 }
 
 /// Whether both nodes run copies of the same clones in the same roles, and nothing else.
 fn run_same_instances(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
-    let instances_on = |node: &NodeId| -> BTreeMap<(ResourceId, Role), usize> {
-        let mut counts = BTreeMap::new();
-        for (key, claim) in state.claims.iter().filter(|(key, _)| &key.node == node) {
-            *counts.entry((key.instance.resource.clone(), claim.role)).or_insert(0) += 1;
-        }
-        counts
-    };
-    let is_anonymous_clone =
-        |resource: &ResourceId| spec.clone_of(resource).is_some_and(|(_, clone)| !clone.globally_unique);
-    let (on_a, on_b) = (instances_on(a), instances_on(b));
-    on_a == on_b && on_a.keys().all(|(resource, _)| is_anonymous_clone(resource))
+    let on_a = instance_counts_on(state, a);
+    on_a == instance_counts_on(state, b)
+        && on_a.keys().all(|(resource, _)| spec.clone_of(resource).is_some_and(|(_, clone)| !clone.globally_unique))
+}
+
+fn instance_counts_on<'a>(state: &'a State, node: &NodeId) -> BTreeMap<(&'a ResourceId, Role), usize> {
+    let mut counts = BTreeMap::new();
+    for (key, claim) in state.claims.iter().filter(|(key, _)| &key.node == node) {
+        *counts.entry((&key.instance.resource, claim.role)).or_insert(0) += 1;
+    }
+    counts
+}
+
+fn missing_agents_on<'a>(state: &'a State, node: &NodeId) -> BTreeSet<&'a ResourceId> {
+    let probes =
+        state.probes.iter().filter(|(key, probe)| &key.node == node && probe.reading == MonitorResult::NotInstalled);
+    probes.map(|(key, _)| &key.resource).collect()
 }

@@ -3,8 +3,9 @@
 //! Input: a valid spec. Output: findings in the same form as those of `manifest`. These checks need the planner, which
 //! `manifest` does not use. So code that checks manifests must call both.
 
-use super::outage::{OutageBound, worst_case_outages};
-use super::survey::{ClusterComponent, HarmfulLoss, JobRunner, SurveyOptions, survey};
+use crate::healthy::healthy_state;
+use crate::outage::{OutageBound, worst_case_outages};
+use crate::survey::{ClusterComponent, JobRunner, SurveyOptions, survey};
 use crate::unplaced::UnplacedResource;
 use hafen_manifest::codes::Code;
 use hafen_manifest::{Loaded, Waived};
@@ -36,88 +37,84 @@ pub fn broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
     diagnostics
 }
 
-/// Findings about the resources in `waivers` go to `waived`, one for each resource.
+/// Checks `survive`. Findings about the resources in `waivers` go to `waived`, one for each resource.
 fn check_survival(
     spec: &Spec,
     waivers: &BTreeMap<ResourceId, String>,
     waived: &mut Vec<Waived>,
     runner: JobRunner<'_>,
 ) -> Vec<Diagnostic> {
-    let max_losses = usize::from(spec.cluster.survive);
-    let cluster_origin = spec.origin(Kind::Cluster, &spec.cluster.name);
-    let help = || Some(format!("`hafen simulate --survive {max_losses}` shows every loss; or promise less: `survive`"));
-    let mut report = match survey(spec, &super::healthy_state(spec), &SurveyOptions::all_kinds(max_losses), runner) {
+    let options = SurveyOptions::all_kinds(usize::from(spec.cluster.survive));
+    let mut report = match survey(spec, &healthy_state(spec), &options, runner) {
         Ok(report) => report,
-        Err(error) => {
-            return vec![new_diagnostic(
-                Code::DoesNotSurvive,
-                cluster_origin,
-                &spec.cluster.name,
-                error.to_string(),
-                help(),
-            )];
-        }
+        Err(error) => return vec![cluster_finding(spec, error.to_string())],
     };
     let mut diagnostics = Vec::new();
     if !report.quorum_losses.is_empty() {
-        let listed: Vec<String> =
-            report.quorum_losses.iter().take(MAX_LOSSES_LISTED).map(|lost_parts| describe_loss(lost_parts)).collect();
-        let hidden_count = report.quorum_losses.len() - listed.len();
-        let more_suffix = if hidden_count > 0 { format!(", and {hidden_count} more") } else { String::new() };
-        let message = format!(
-            "`survive: {max_losses}` does not hold: there is no quorum without {}{more_suffix}",
-            listed.join(", or ")
-        );
-        diagnostics.push(new_diagnostic(Code::DoesNotSurvive, cluster_origin, &spec.cluster.name, message, help()));
+        diagnostics.push(quorum_finding(spec, &report.quorum_losses));
     }
-    let unplaced_finding = |unplaced: &UnplacedResource, condition: &str| {
-        let name = unplaced.resource.as_str();
-        let message =
-            format!("`survive: {max_losses}` does not hold: {name} has no home{condition}{}", unplaced.blockers_text());
-        new_diagnostic(
-            Code::DoesNotSurvive,
-            spec.origin(Kind::Resource, name).or(cluster_origin),
-            name,
-            message,
-            help(),
-        )
-    };
+
     let mut unused_waivers = waivers.clone();
-    for HarmfulLoss { lost_components: lost_parts, unplaced: unplaced_resources, .. } in &mut report.harmful_losses {
-        for unplaced in unplaced_resources.extract_if(.., |unplaced| waivers.contains_key(&unplaced.resource)) {
+    for loss in &mut report.harmful_losses {
+        for unplaced in loss.unplaced.extract_if(.., |unplaced| waivers.contains_key(&unplaced.resource)) {
             let Some(reason) = unused_waivers.remove(&unplaced.resource) else { continue };
-            waived.push(Waived {
-                diagnostic: unplaced_finding(&unplaced, &format!(" without {}", describe_loss(lost_parts))),
-                reason,
-            });
+            let condition = format!(" without {}", describe_loss(&loss.lost_components));
+            waived.push(Waived { diagnostic: unplaced_finding(spec, &unplaced, &condition), reason });
         }
     }
     report.harmful_losses.retain(|loss| !loss.unplaced.is_empty());
     report.already_unplaced.retain(|unplaced| !waivers.contains_key(&unplaced.resource));
-    diagnostics.extend(
-        report
-            .already_unplaced
-            .iter()
-            .take(MAX_LOSSES_LISTED)
-            .map(|unplaced| unplaced_finding(unplaced, ", although nothing is lost")),
-    );
-    for HarmfulLoss { lost_components: lost_parts, equivalent_losses, unplaced: unplaced_resources } in
-        report.harmful_losses.iter().take(MAX_LOSSES_LISTED)
-    {
-        let others_suffix = match equivalent_losses.len() {
+
+    for unplaced in report.already_unplaced.iter().take(MAX_LOSSES_LISTED) {
+        diagnostics.push(unplaced_finding(spec, unplaced, ", although nothing is lost"));
+    }
+    for loss in report.harmful_losses.iter().take(MAX_LOSSES_LISTED) {
+        let others_suffix = match loss.equivalent_losses.len() {
             0 => String::new(),
             1 => " (and one other loss)".to_owned(),
             count => format!(" (and {count} other losses)"),
         };
-        let condition = format!(" without {}{others_suffix}", describe_loss(lost_parts));
-        diagnostics.extend(unplaced_resources.iter().map(|unplaced| unplaced_finding(unplaced, &condition)));
+        let condition = format!(" without {}{others_suffix}", describe_loss(&loss.lost_components));
+        diagnostics.extend(loss.unplaced.iter().map(|unplaced| unplaced_finding(spec, unplaced, &condition)));
     }
     diagnostics
 }
 
+fn quorum_finding(spec: &Spec, losses: &[Vec<ClusterComponent>]) -> Diagnostic {
+    let listed: Vec<String> = losses.iter().take(MAX_LOSSES_LISTED).map(|loss| describe_loss(loss)).collect();
+    let hidden_count = losses.len() - listed.len();
+    let more_suffix = if hidden_count > 0 { format!(", and {hidden_count} more") } else { String::new() };
+    let max_losses = spec.cluster.survive;
+    let listed = listed.join(", or ");
+    cluster_finding(
+        spec,
+        format!("`survive: {max_losses}` does not hold: there is no quorum without {listed}{more_suffix}"),
+    )
+}
+
+/// A finding about `survive` that points to the Cluster document.
+fn cluster_finding(spec: &Spec, message: String) -> Diagnostic {
+    let name = &spec.cluster.name;
+    new_diagnostic(Code::DoesNotSurvive, spec.origin(Kind::Cluster, name), name, message, survive_help(spec))
+}
+
+/// A finding about `survive` that points to a resource. `condition` says when it is unplaced.
+fn unplaced_finding(spec: &Spec, unplaced: &UnplacedResource, condition: &str) -> Diagnostic {
+    let name = unplaced.resource.as_str();
+    let max_losses = spec.cluster.survive;
+    let message =
+        format!("`survive: {max_losses}` does not hold: {name} has no home{condition}{}", unplaced.blockers_text());
+    let origin = spec.origin(Kind::Resource, name).or_else(|| spec.origin(Kind::Cluster, &spec.cluster.name));
+    new_diagnostic(Code::DoesNotSurvive, origin, name, message, survive_help(spec))
+}
+
+fn survive_help(spec: &Spec) -> String {
+    format!("`hafen simulate --survive {}` shows every loss; or promise less: `survive`", spec.cluster.survive)
+}
+
 /// The lost parts as text: `node n1 and device pdu-n2`.
-fn describe_loss(lost_parts: &[ClusterComponent]) -> String {
-    lost_parts.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
+fn describe_loss(lost_components: &[ClusterComponent]) -> String {
+    lost_components.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }
 
 fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
@@ -134,29 +131,18 @@ fn check_max_outages(spec: &Spec) -> Vec<Diagnostic> {
             OutageBound::Unbounded(_) => true,
         };
         if exceeds_limit {
-            let (name, max_outage) = (outage.resource.as_str(), duration::format(max_outage));
+            let name = outage.resource.as_str();
+            let max_outage = duration::format(max_outage);
             let message =
                 format!("{name} may be down for longer than its `maxOutage` of {max_outage}: {}", outage.longest());
             let help = "shorten what is longest in the sum, or allow more".to_owned();
-            diagnostics.push(new_diagnostic(
-                Code::LongOutage,
-                spec.origin(Kind::Resource, name),
-                name,
-                message,
-                Some(help),
-            ));
+            diagnostics.push(new_diagnostic(Code::LongOutage, spec.origin(Kind::Resource, name), name, message, help));
         }
     }
     diagnostics
 }
 
-fn new_diagnostic(
-    code: Code,
-    origin: Option<&Origin>,
-    name: &str,
-    message: String,
-    help: Option<String>,
-) -> Diagnostic {
+fn new_diagnostic(code: Code, origin: Option<&Origin>, name: &str, message: String, help: String) -> Diagnostic {
     let (file, line, column) =
         origin.map_or((String::new(), 0, 0), |origin| (origin.file.clone(), origin.line, origin.column));
     let end_column = if line == 0 { 0 } else { column + name.chars().count() as u32 };
@@ -169,7 +155,7 @@ fn new_diagnostic(
         end_line: line,
         end_column,
         message,
-        help,
+        help: Some(help),
     }
 }
 

@@ -5,8 +5,9 @@
 //!
 //! Invariant: a plan for this state has nothing to do.
 
-use super::agents::{self, SimulatedAttributes};
-use hafen_model::{BootId, Incarnation, LogIndex, NodeId, NodeRole, Spec};
+use crate::agents::{EMPTY_REPLICA_SCORE, SimulatedAttributes, mark_all_in_sync};
+use crate::connectivity::cluster_nodes;
+use hafen_model::{BootId, Incarnation, LogIndex, NodeId, Spec};
 use hafen_plan::DryRun;
 use hafen_state::{Membership, NodeDocument, NodeState, State};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ const MAX_ATTRIBUTE_ROUNDS: usize = 10;
 pub fn healthy_state(spec: &Spec) -> State {
     let mut state = State { index: LogIndex(1), ..State::default() };
     let scores = promotion_scores(spec);
-    for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
+    for (name, node) in cluster_nodes(spec) {
         let document = NodeDocument { node: node.clone(), devices: spec.devices.clone() };
         let node_state = NodeState {
             document: Some(Arc::new(document)),
@@ -37,7 +38,7 @@ pub fn healthy_state(spec: &Spec) -> State {
         }
         state = run_to_completion(spec, state);
     }
-    agents::mark_all_in_sync(spec, &mut state);
+    mark_all_in_sync(spec, &mut state);
     state
 }
 
@@ -48,25 +49,23 @@ pub(super) fn run_to_completion(spec: &Spec, state: State) -> State {
     dry_run.state
 }
 
-/// The node attributes that allow the promotion of a copy, while none runs yet. Every node may get one.
+/// The node attributes that allow a copy to be promoted on any node, for the time before the first copy runs.
 fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
     let promotable = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
-    let mut scores = Vec::new();
+    let mut names = Vec::new();
     for (name, clone) in promotable {
         let instance_count =
             clone.max.unwrap_or(spec.nodes.len() as u32).min(spec.nodes.len() as u32 * clone.per_node.max(1));
         for member in spec.primitives_of(name) {
-            let name = format!("master-{member}");
             if clone.globally_unique {
-                scores.extend(
-                    (0..instance_count)
-                        .map(|number| (format!("{name}:{number}"), agents::EMPTY_REPLICA_SCORE.to_owned())),
+                names.extend(
+                    (0..instance_count).map(|number| hafen_plan::promotion_attribute_name(member, Some(number))),
                 );
             }
-            scores.push((name, agents::EMPTY_REPLICA_SCORE.to_owned()));
+            names.push(hafen_plan::promotion_attribute_name(member, None));
         }
     }
-    scores
+    names.into_iter().map(|name| (name, EMPTY_REPLICA_SCORE.to_owned())).collect()
 }
 
 /// An online member in its first boot, with no other information.

@@ -1,24 +1,20 @@
 //! Works out what happens to a cluster when parts of it fail, without a running cluster.
 //!
-//! Answers: [`FaultSimulation`]: what happens after given faults, in order, and how it ends. [`survey()`]: which losses a cluster
-//! does not survive. [`worst_case_outages`]: how long each service can be down at most.
+//! - [`FaultSimulation`]: what happens after given faults, in order, and how it ends.
+//! - [`survey()`]: which losses a cluster does not survive.
+//! - [`worst_case_outages`]: how long each service can be down at most.
+//! - [`check_promises`]: the results of the last two, as findings about manifests.
 //!
-//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy_state()`]). Output: values; nothing is
-//! changed. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this module has no
-//! rules of its own.
+//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy_state()`]). Output: values; nothing
+//! is changed. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this crate has
+//! no rules of its own.
 //!
-//! Invariants: the same input gives the same output. Each resource without a home comes with the lines of the manifests
-//! that are the reason.
+//! Invariants: the same input gives the same output. Each unplaced resource comes with the lines of the manifests that
+//! are the reason.
 //!
 //! Deliberately absent: everything that a plan cannot know. Agents and devices succeed unless a fault says otherwise.
 //! Every copy of a promotable clone may be promoted, those with the data first. Networks carry only the traffic between
 //! nodes, so the loss of a link takes away no fencing device and no service.
-//!
-//! Files: `healthy`: the state of a healthy cluster · `agents`: the attributes that agents set · `links`: which nodes
-//! hear each other · `play`: one sequence of faults · `homes`: which resources have a home · `scenario`: sequences
-//! with an expected result · `survey`: every loss of up to a given number of parts, `equal`: which of these losses have
-//! the same effect · `outage`: the longest time down · `findings`: the results of `survey` and `outage` as findings
-//! about manifests.
 
 mod agents;
 mod blockers;
@@ -38,7 +34,7 @@ pub use findings::{broken_promises, check_promises};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
 pub use scenario::{ScenarioResult, run_scenario};
-pub use simulation::{FaultSimulation, SimulationEvent, SimulationEventKind, SimulationResult};
+pub use simulation::{FaultSimulation, IgnoreReason, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use survey::{
     ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport, TooManyLosses,
     run_sequentially, single_losses, survey,

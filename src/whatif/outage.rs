@@ -6,18 +6,18 @@
 //!
 //! - The node is lost: `suspectAfter` + fencing + the longest chain of starts that ends with the resource.
 //! - The resource fails, or another one that it needs: interval and time-out of the monitor + the longest chain of
-//!   stops that ends with the failed resource + fencing, if a failed stop causes it + the chain of starts. Of several
-//!   monitors the slowest counts, because a failure may be one that only the deep monitor sees.
+//!   stops that ends with the failed resource + fencing, if a failed stop causes it + the chain of starts. Of several monitors the slowest counts, because a failure may be one that only the deep monitor sees.
 //!
 //! This is an upper limit, not a forecast. `hafen plan` gives forecasts from measured times. The limit holds only if
 //! another node can run the resource; `survey` checks that. A resource that no node can run is down without end. Clones
 //! that are not promotable have no sum, because the service is not down while another copy runs. A promotable clone has
 //! the sum for its promotion.
 
-use super::healthy::healthy_state;
 use crate::connectivity::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
+use crate::healthy::healthy_state;
 use crate::unplaced::{UnplacedResource, unplaced_resources};
 use hafen_model::{CloneSpec, NodeId, OnFail, OpName, OrderAction, OrderStrength, ResourceId, Spec, duration};
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
@@ -48,6 +48,7 @@ impl WorstCaseOutage {
     }
 }
 
+/// An upper limit for the length of an outage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum OutageBound {
     Bounded(DurationSum),
@@ -90,26 +91,26 @@ pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
         unplaced_resources(spec, &healthy_state(spec), &connectivity_after(spec, &FailedComponents::default()));
     let unplaced: BTreeMap<&ResourceId, &UnplacedResource> =
         unplaced.iter().map(|entry| (&entry.resource, entry)).collect();
-    let single_services = spec.resources.keys().filter(|resource| match chains.clones.get(resource) {
-        Some(clone) => clone.promotable.is_some() || unplaced.contains_key(resource),
-        None => true,
-    });
-    let outage_of = |resource: &ResourceId| {
-        let (after_node_loss, after_failure) = match unplaced.get(resource) {
-            Some(entry) => {
-                let unbounded = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
-                (unbounded.clone(), unbounded)
-            }
-            None => (node_loss_bound(spec, &chains, &fencing, resource), failure_bound(&chains, &fencing, resource)),
-        };
-        WorstCaseOutage {
-            resource: resource.clone(),
-            after_node_loss,
-            after_failure,
-            is_unplaced: unplaced.contains_key(resource),
+    let mut outages = Vec::new();
+    for resource in spec.resources.keys() {
+        if let Some(entry) = unplaced.get(resource) {
+            let unbounded = OutageBound::Unbounded(format!("it has no home{}", entry.blockers_text()));
+            outages.push(WorstCaseOutage {
+                resource: resource.clone(),
+                after_node_loss: unbounded.clone(),
+                after_failure: unbounded,
+                is_unplaced: true,
+            });
+        } else if chains.clones.get(resource).is_none_or(|clone| clone.promotable.is_some()) {
+            outages.push(WorstCaseOutage {
+                resource: resource.clone(),
+                after_node_loss: node_loss_bound(spec, &chains, &fencing, resource),
+                after_failure: failure_bound(&chains, &fencing, resource),
+                is_unplaced: false,
+            });
         }
-    };
-    single_services.map(outage_of).collect()
+    }
+    outages
 }
 
 fn node_loss_bound(
@@ -177,16 +178,18 @@ fn fencing_bound(spec: &Spec) -> OutageBound {
 
 fn fence_attempt_durations(spec: &Spec, node: &NodeId) -> DurationSum {
     let level_count = working_fence_levels(spec, node, &BTreeSet::new()).len();
-    let describe_level = |level: usize| match level_count {
-        1 => format!("fencing of {node}"),
-        _ => format!("fencing of {node}, level {}", level + 1),
-    };
-    DurationSum((0..level_count).map(|level| (spec.cluster.fencing.timeout, describe_level(level))).collect())
+    let timeout = spec.cluster.fencing.timeout;
+    if level_count == 1 {
+        return DurationSum(vec![(timeout, format!("fencing of {node}"))]);
+    }
+    DurationSum((1..=level_count).map(|level| (timeout, format!("fencing of {node}, level {level}"))).collect())
 }
 
+/// The timeout of an operation. One that is not configured has the timeout of the start.
 fn operation_timeout(spec: &Spec, resource: &ResourceId, operation: OpName) -> Duration {
-    let configured = |op: OpName| spec.resources.get(resource).and_then(|document| document.operations.get(&op));
-    configured(operation).or_else(|| configured(OpName::Start)).map_or(Duration::ZERO, |operation| operation.timeout)
+    let Some(document) = spec.resources.get(resource) else { return Duration::ZERO };
+    let configured = document.operations.get(&operation).or_else(|| document.operations.get(&OpName::Start));
+    configured.map_or(Duration::ZERO, |operation| operation.timeout)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -199,15 +202,20 @@ enum OutageCause {
 /// is its own time and the longest chain before it.
 struct DependencyChains<'a> {
     spec: &'a Spec,
+    /// The resources that must start before each resource.
     needs: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
     needed_by: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
     /// All resources, each after those that it needs. Resources in a cycle are missing.
     sorted: Vec<&'a ResourceId>,
     clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
-    start_chains: [BTreeMap<&'a ResourceId, ChainEnd<'a>>; 2],
-    stop_chains: BTreeMap<&'a ResourceId, ChainEnd<'a>>,
+    starts_after_node_loss: Chains<'a>,
+    starts_after_failure: Chains<'a>,
+    stop_chains: Chains<'a>,
     slowest_failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>>,
 }
+
+/// For each resource, the longest chain of operations that ends with it.
+type Chains<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
 
 /// The end of a longest chain.
 #[derive(Clone, Copy, Default)]
@@ -235,7 +243,7 @@ impl<'a> SlowestFailure<'a> {
                 Self::Monitored { may_fence: a_fences, total: a_total, failed_resource: a },
                 Self::Monitored { may_fence: b_fences, total: b_total, failed_resource: b },
             ) => {
-                if (a_fences, a_total, std::cmp::Reverse(a)) >= (b_fences, b_total, std::cmp::Reverse(b)) {
+                if (a_fences, a_total, Reverse(a)) >= (b_fences, b_total, Reverse(b)) {
                     self
                 } else {
                     other
@@ -267,8 +275,8 @@ impl fmt::Display for MonitorDepth {
     }
 }
 
-/// How many addends of a chain are named at each end. The rest becomes one addend.
-const MAX_NAMED_ADDENDS: usize = 6;
+/// How many resources at the end of a chain are named. Those before them become one addend.
+const MAX_NAMED_RESOURCES: usize = 12;
 
 impl<'a> DependencyChains<'a> {
     fn new(spec: &'a Spec) -> Self {
@@ -278,27 +286,33 @@ impl<'a> DependencyChains<'a> {
             needed_by: BTreeMap::new(),
             sorted: Vec::new(),
             clones: spec.clones_by_resource(),
-            start_chains: Default::default(),
+            starts_after_node_loss: Chains::new(),
+            starts_after_failure: Chains::new(),
             stop_chains: BTreeMap::new(),
             slowest_failures: BTreeMap::new(),
         };
         for group in spec.groups.values() {
-            group.members.windows(2).for_each(|pair| chains.add_dependency(&pair[0], &pair[1]));
+            for pair in group.members.windows(2) {
+                chains.add_dependency(&pair[0], &pair[1]);
+            }
         }
-        let is_start_or_promote = |action: OrderAction| matches!(action, OrderAction::Start | OrderAction::Promote);
+
         for order in spec.orders.values().filter(|order| order.strength == OrderStrength::Required) {
             for first in std::iter::once(&order.first).chain(&order.alternatives) {
-                let ends = (spec.primitives_of(&first.resource), spec.primitives_of(&order.then.resource));
-                if let (Some(first_end), Some(then)) = (ends.0.last(), ends.1.first())
-                    && is_start_or_promote(first.action)
+                if is_start_or_promote(first.action)
                     && is_start_or_promote(order.then.action)
+                    && let Some(&last_of_first) = spec.primitives_of(&first.resource).last()
+                    && let Some(&then) = spec.primitives_of(&order.then.resource).first()
                 {
-                    chains.add_dependency(first_end, then);
+                    chains.add_dependency(last_of_first, then);
                 }
             }
         }
         chains.sort_topologically();
-        chains.compute_chains();
+        chains.starts_after_node_loss = chains.find_start_chains(OutageCause::NodeLost);
+        chains.starts_after_failure = chains.find_start_chains(OutageCause::ResourceFails);
+        chains.stop_chains = chains.find_stop_chains();
+        chains.slowest_failures = chains.find_slowest_failures();
         chains
     }
 
@@ -325,42 +339,30 @@ impl<'a> DependencyChains<'a> {
         }
     }
 
-    fn compute_chains(&mut self) {
-        type ChainEnds<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
-        let longest = |chain_ends: &ChainEnds<'a>, neighbours: Option<&Vec<&'a ResourceId>>| {
-            let candidates = neighbours.into_iter().flatten().filter_map(|name| Some((*name, *chain_ends.get(name)?)));
-            candidates.max_by_key(|(_, chain_end)| chain_end.total)
-        };
-        for (cause_index, cause) in [OutageCause::NodeLost, OutageCause::ResourceFails].into_iter().enumerate() {
-            let mut start_chains = ChainEnds::new();
-            for name in &self.sorted {
-                let predecessor = longest(&start_chains, self.needs.get(name));
-                let own_duration: Duration = self.own_start_addends(name, cause).iter().map(|(time, _)| *time).sum();
-                let total = predecessor.map_or(Duration::ZERO, |(_, chain_end)| chain_end.total) + own_duration;
-                start_chains
-                    .insert(name, ChainEnd { total, predecessor: predecessor.map(|(name, _)| name), may_fence: false });
-            }
-            self.start_chains[cause_index] = start_chains;
+    fn find_start_chains(&self, cause: OutageCause) -> Chains<'a> {
+        let mut chains = Chains::new();
+        for &name in &self.sorted {
+            let mut chain = extend_longest(&chains, self.needs.get(name));
+            chain.total += self.own_start_addends(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
+            chains.insert(name, chain);
         }
-        let mut stop_chains = ChainEnds::new();
-        for name in self.sorted.iter().rev() {
-            let predecessor = longest(&stop_chains, self.needed_by.get(name));
-            let stop = self.spec.resources.get(*name).and_then(|document| document.operations.get(&OpName::Stop));
-            let may_fence = stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
-            let (total, earlier_may_fence) =
-                predecessor.map_or((Duration::ZERO, false), |(_, chain_end)| (chain_end.total, chain_end.may_fence));
-            let total = total + operation_timeout(self.spec, name, OpName::Stop);
-            stop_chains.insert(
-                name,
-                ChainEnd {
-                    total,
-                    predecessor: predecessor.map(|(name, _)| name),
-                    may_fence: may_fence || earlier_may_fence,
-                },
-            );
+        chains
+    }
+
+    fn find_stop_chains(&self) -> Chains<'a> {
+        let mut chains = Chains::new();
+        for &name in self.sorted.iter().rev() {
+            let stop = self.spec.resources.get(name).and_then(|document| document.operations.get(&OpName::Stop));
+            let mut chain = extend_longest(&chains, self.needed_by.get(name));
+            chain.total += operation_timeout(self.spec, name, OpName::Stop);
+            chain.may_fence |= stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
+            chains.insert(name, chain);
         }
-        self.stop_chains = stop_chains;
-        let mut failures: BTreeMap<&ResourceId, SlowestFailure<'a>> = BTreeMap::new();
+        chains
+    }
+
+    fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailure<'a>> {
+        let mut failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>> = BTreeMap::new();
         for name in &self.sorted {
             let stop_chain = self.stop_chains.get(name).copied().unwrap_or_default();
             let own_failure = match self.slowest_monitor(name) {
@@ -376,7 +378,7 @@ impl<'a> DependencyChains<'a> {
             let worst = required_failures.fold(own_failure, SlowestFailure::or_worse);
             failures.insert(name, worst);
         }
-        self.slowest_failures = failures;
+        failures
     }
 
     /// None: nothing watches the resource.
@@ -397,9 +399,11 @@ impl<'a> DependencyChains<'a> {
 
     /// The longest chain of starts that ends with this resource.
     fn start_addends(&self, resource: &'a ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
-        self.chain_addends(&self.start_chains[cause as usize], resource, "starts", |name| {
-            self.own_start_addends(name, cause)
-        })
+        let chains = match cause {
+            OutageCause::NodeLost => &self.starts_after_node_loss,
+            OutageCause::ResourceFails => &self.starts_after_failure,
+        };
+        self.chain_addends(chains, resource, "starts", |name| self.own_start_addends(name, cause))
     }
 
     /// The longest chain of stops that ends with this resource. Resources that need it stop first.
@@ -409,17 +413,17 @@ impl<'a> DependencyChains<'a> {
         })
     }
 
-    /// The addends of a chain: all of a short one, else the first and the last ones and the sum of the others.
+    /// The addends of a chain: all of a short one, else the last ones and the sum of those before them.
     fn chain_addends(
         &self,
-        chain_ends: &BTreeMap<&'a ResourceId, ChainEnd<'a>>,
+        chain_ends: &Chains<'a>,
         last: &'a ResourceId,
         label: &str,
         addends_of: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
     ) -> Vec<(Duration, String)> {
         let mut names = vec![last];
         while let Some(predecessor) = names.last().and_then(|name| chain_ends.get(*name)?.predecessor) {
-            if names.len() == 2 * MAX_NAMED_ADDENDS {
+            if names.len() == MAX_NAMED_RESOURCES {
                 let earlier_total = chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total);
                 let named_addends = names.iter().rev().flat_map(|name| addends_of(name));
                 return std::iter::once((earlier_total, format!("the {label} before"))).chain(named_addends).collect();
@@ -430,17 +434,30 @@ impl<'a> DependencyChains<'a> {
     }
 
     fn own_start_addends(&self, name: &ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
-        let start = || (operation_timeout(self.spec, name, OpName::Start), format!("start of {name}"));
-        let promote = || (operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}"));
-        match (self.clones.get(name), cause) {
-            (None, _) => vec![start()],
-            (Some(clone), OutageCause::NodeLost) if clone.promotable.is_some() => vec![promote()],
-            // The copies on other nodes continue to run.
-            (Some(_), OutageCause::NodeLost) => Vec::new(),
-            (Some(clone), OutageCause::ResourceFails) if clone.promotable.is_some() => vec![start(), promote()],
-            (Some(_), OutageCause::ResourceFails) => vec![start()],
+        let clone = self.clones.get(name);
+        let mut addends = Vec::new();
+        // After the loss of a node, the copies on other nodes continue to run.
+        if clone.is_none() || cause == OutageCause::ResourceFails {
+            addends.push((operation_timeout(self.spec, name, OpName::Start), format!("start of {name}")));
         }
+        if clone.is_some_and(|clone| clone.promotable.is_some()) {
+            addends.push((operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}")));
+        }
+        addends
     }
+}
+
+/// A chain that continues the longest one that ends with one of these resources. Its own time is still to be added.
+fn extend_longest<'a>(chains: &Chains<'a>, predecessors: Option<&Vec<&'a ResourceId>>) -> ChainEnd<'a> {
+    let candidates = predecessors.into_iter().flatten().filter_map(|name| Some((*name, *chains.get(name)?)));
+    match candidates.max_by_key(|(_, chain)| chain.total) {
+        Some((name, chain)) => ChainEnd { predecessor: Some(name), ..chain },
+        None => ChainEnd::default(),
+    }
+}
+
+fn is_start_or_promote(action: OrderAction) -> bool {
+    matches!(action, OrderAction::Start | OrderAction::Promote)
 }
 
 #[cfg(test)]

@@ -1,4 +1,4 @@
-//! Tries scenarios: sequences of faults with an expected result.
+//! Runs scenarios: sequences of faults with an expected result.
 //!
 //! Input: a spec, the first state, a [`Scenario`]. Output: the events, the final situation, and its differences from
 //! the expected result. Fields without an expectation are not checked.
@@ -20,7 +20,7 @@ pub struct ScenarioResult {
     pub differences: Vec<String>,
 }
 
-/// Plays a scenario and compares the result with the expected one.
+/// Runs a scenario and compares the result with the expected one.
 pub fn run_scenario(spec: &Spec, state: &State, scenario: &Scenario) -> ScenarioResult {
     let mut simulation = FaultSimulation::new(spec, state.clone());
     let events_by_step = scenario.steps.iter().map(|step| simulation.step(step)).collect();
@@ -86,8 +86,8 @@ fn nodes_in_role(
 }
 
 fn describe_nodes(nodes: &BTreeSet<NodeId>) -> String {
-    match nodes.is_empty() {
-        true => "nowhere".to_owned(),
-        false => format!("on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")),
+    if nodes.is_empty() {
+        return "nowhere".to_owned();
     }
+    format!("on {}", nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", "))
 }

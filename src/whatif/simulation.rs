@@ -1,4 +1,4 @@
-//! Plays one sequence of faults: after each step the cluster carries out its plans until nothing is left to do.
+//! Simulates one sequence of faults: after each step the cluster carries out its plans until nothing is left to do.
 //!
 //! Input: a spec, a state, and the faults of each step. Output: the events in order ([`SimulationEvent`]), and the final
 //! situation.
@@ -18,12 +18,13 @@ use crate::connectivity::{
 use crate::unplaced::{RunningResources, Shortfall, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::{
-    ActionKind, BootId, DeviceId, ExecStatus, Incarnation, InstanceId, LogIndex, MonitorResult, NodeId, OpName, Reason,
+    ActionKind, BootId, DeviceId, ExecStatus, Incarnation, LogIndex, MonitorResult, NodeId, OpName, Reason, ResourceId,
     Role, Spec,
 };
 use hafen_plan::{DryRun, DryRunRound, FenceDecision, Step, StepKind};
 use hafen_state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 
 /// The most plans of one step, far more than are ever needed. The limit ends a failure that repeats forever.
 const MAX_PLANS: usize = 2_000;
@@ -40,12 +41,13 @@ pub struct SimulationEvent {
     pub kind: SimulationEventKind,
 }
 
+/// What happens in a [`SimulationEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SimulationEventKind {
     /// A fault or repair from outside.
     Fault(ScenarioFault),
     /// A fault that had no effect, and the reason.
-    FaultIgnored(ScenarioFault, String),
+    FaultIgnored(ScenarioFault, IgnoreReason),
     CutOff {
         node: NodeId,
     },
@@ -81,14 +83,42 @@ pub enum SimulationEventKind {
     NeverSettles,
 }
 
+/// Why a fault had no effect. `Display` gives the text.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum IgnoreReason {
+    /// The operation that was to fail was never planned.
+    NeverPlanned(FailedOperation),
+    NotRunning(ResourceId),
+    NodeLost(NodeId),
+}
+
+impl fmt::Display for IgnoreReason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NeverPlanned(failure) => {
+                write!(f, "nothing asked for a {} of {} there", failure.operation, failure.resource)
+            }
+            Self::NotRunning(resource) => write!(f, "{resource} does not run there"),
+            Self::NodeLost(node) => write!(f, "{node} is lost"),
+        }
+    }
+}
+
+/// An operation that is to fail during the current step.
+struct PendingFailure {
+    failure: FailedOperation,
+    /// How often it has failed so far.
+    fail_count: u32,
+}
+
 /// The final situation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimulationResult {
     pub connectivity: Connectivity,
     pub running: RunningResources,
-    /// The resources that had a home at the beginning and have none at the end.
+    /// The resources that were placed at the beginning and are unplaced at the end.
     pub newly_unplaced: Vec<UnplacedResource>,
-    /// The resources that had no home at the beginning and have none at the end.
+    /// The resources that were unplaced at the beginning and still are at the end.
     pub never_placed: Vec<UnplacedResource>,
     /// The nodes that were proven off during the steps.
     pub fenced: BTreeSet<NodeId>,
@@ -116,16 +146,15 @@ pub struct FaultSimulation {
 impl FaultSimulation {
     /// Begins with a state that belongs to these manifests. Nodes that are lost in this state stay lost.
     pub fn new(spec: &Spec, state: State) -> Self {
-        let is_online = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
-        let offline_voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && !is_online(name));
+        let offline_voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && !state.is_online(name));
         let failed_components = FailedComponents {
             nodes: offline_voters.map(|(name, _)| name.clone()).collect(),
             ..FailedComponents::default()
         };
         let connectivity = connectivity_after(spec, &failed_components);
         let initially_running = RunningResources::from_state(&state);
-        let (replicas, attributes) =
-            (SimulatedReplicas::from_state(spec, &state), SimulatedAttributes::from_state(spec, &state));
+        let replicas = SimulatedReplicas::from_state(spec, &state);
+        let attributes = SimulatedAttributes::from_state(spec, &state);
         let initially_unplaced = unplaced_resources(spec, &state, &connectivity);
         Self {
             original_spec: spec.clone(),
@@ -153,9 +182,9 @@ impl FaultSimulation {
     }
 
     /// Returns the events so far, and the operations that are still to fail.
-    fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<(FailedOperation, u32)>) {
+    fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<PendingFailure>) {
         let mut events = Vec::new();
-        let mut pending_failures: Vec<(FailedOperation, u32)> = Vec::new();
+        let mut pending_failures: Vec<PendingFailure> = Vec::new();
         for fault in faults {
             events.push(SimulationEvent { round: 0, kind: SimulationEventKind::Fault(fault.clone()) });
             self.apply_fault(fault, &mut pending_failures);
@@ -173,9 +202,9 @@ impl FaultSimulation {
     pub fn step(&mut self, faults: &[ScenarioFault]) -> Vec<SimulationEvent> {
         let (mut events, mut pending_failures) = self.inject_faults(faults);
         self.run_until_settled(&mut pending_failures, &mut events);
-        for (failure, fail_count) in pending_failures {
+        for PendingFailure { failure, fail_count } in pending_failures {
             if fail_count == 0 {
-                let reason = format!("nothing asked for a {} of {} there", failure.operation, failure.resource);
+                let reason = IgnoreReason::NeverPlanned(failure.clone());
                 events.push(SimulationEvent {
                     round: 0,
                     kind: SimulationEventKind::FaultIgnored(ScenarioFault::Fail(failure), reason),
@@ -188,28 +217,19 @@ impl FaultSimulation {
     pub fn result(&self) -> SimulationResult {
         let running = RunningResources::from_state(&self.state);
         let shortfalls = running.shortfalls_since(&self.original_spec, &self.initially_running);
-        let newly_unplaced: Vec<UnplacedResource> = match self.connectivity.has_quorum {
-            true => {
-                let finder = BlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
-                shortfalls
-                    .into_iter()
-                    .map(|(resource, shortfall)| finder.explain_unplaced(&resource, shortfall))
-                    .collect()
+        let mut newly_unplaced = Vec::new();
+        if self.connectivity.has_quorum {
+            let finder = BlockerFinder::new(&self.effective_spec, &self.state, &self.connectivity);
+            for (resource, shortfall) in shortfalls {
+                newly_unplaced.push(finder.explain_unplaced(&resource, shortfall));
             }
-            false => {
-                let without_blockers =
-                    |(resource, shortfall)| UnplacedResource { resource, shortfall, blockers: Vec::new() };
-                shortfalls.into_iter().map(without_blockers).collect()
+        } else {
+            for (resource, shortfall) in shortfalls {
+                newly_unplaced.push(UnplacedResource { resource, shortfall, blockers: Vec::new() });
             }
-        };
-        let is_still_unplaced = |unplaced: &&UnplacedResource| match unplaced.shortfall {
-            // If no copy is left, it is among those that lost their home.
-            Shortfall::NotPromoted => {
-                !running.nodes_of(&unplaced.resource).is_empty() && !running.is_promoted(&unplaced.resource)
-            }
-            Shortfall::NotRunning | Shortfall::TooFewInstances(..) => running.nodes_of(&unplaced.resource).is_empty(),
-        };
-        let never_placed = self.initially_unplaced.iter().filter(is_still_unplaced).cloned().collect();
+        }
+        let never_placed =
+            self.initially_unplaced.iter().filter(|unplaced| is_still_unplaced(unplaced, &running)).cloned().collect();
         let unset_attributes = unset_attributes(&self.original_spec, &self.state);
         SimulationResult {
             newly_unplaced,
@@ -221,22 +241,34 @@ impl FaultSimulation {
         }
     }
 
-    fn apply_fault(&mut self, fault: &ScenarioFault, pending_failures: &mut Vec<(FailedOperation, u32)>) {
+    fn apply_fault(&mut self, fault: &ScenarioFault, pending_failures: &mut Vec<PendingFailure>) {
         match fault {
-            ScenarioFault::NodeDown(node) => _ = self.failed_components.nodes.insert(node.clone()),
+            ScenarioFault::NodeDown(node) => {
+                self.failed_components.nodes.insert(node.clone());
+            }
             ScenarioFault::NodeUp(node) => {
                 self.failed_components.nodes.remove(node);
                 self.boot(node);
             }
-            ScenarioFault::DeviceDown(device) => _ = self.failed_components.devices.insert(device.clone()),
-            ScenarioFault::DeviceUp(device) => _ = self.failed_components.devices.remove(device),
-            ScenarioFault::LinkDown(link) => _ = self.failed_components.links.insert(*link),
-            ScenarioFault::LinkUp(link) => _ = self.failed_components.links.remove(link),
+            ScenarioFault::DeviceDown(device) => {
+                self.failed_components.devices.insert(device.clone());
+            }
+            ScenarioFault::DeviceUp(device) => {
+                self.failed_components.devices.remove(device);
+            }
+            ScenarioFault::LinkDown(link) => {
+                self.failed_components.links.insert(*link);
+            }
+            ScenarioFault::LinkUp(link) => {
+                self.failed_components.links.remove(link);
+            }
             ScenarioFault::Attribute { node, name, value } => {
                 self.attributes.force_value(&mut self.state, node, name, value)
             }
             ScenarioFault::Fail(failure) if failure.operation == OpName::Monitor => {}
-            ScenarioFault::Fail(failure) => pending_failures.push((failure.clone(), 0)),
+            ScenarioFault::Fail(failure) => {
+                pending_failures.push(PendingFailure { failure: failure.clone(), fail_count: 0 })
+            }
         }
     }
 
@@ -247,9 +279,9 @@ impl FaultSimulation {
         node.incarnation = Incarnation { boot: BootId::new(format!("boot-{}-of-{name}", self.boot_count)), counter: 1 };
         node.membership = Membership::Online;
         node.suspicion = None;
-        // A boot installs nothing.
+        // A reboot installs no missing agent, so these results still hold.
         for (key, probe) in &mut self.state.probes {
-            if &key.node == name && probe.reading == hafen_model::MonitorResult::NotInstalled {
+            if &key.node == name && probe.reading == MonitorResult::NotInstalled {
                 probe.incarnation = node.incarnation.clone();
             }
         }
@@ -259,7 +291,6 @@ impl FaultSimulation {
 
     /// Finds out which nodes are online after the faults, and whether there is a quorum.
     fn update_membership(&mut self, events: &mut Vec<SimulationEvent>) {
-        let mut emit = |kind| events.push(SimulationEvent { round: 0, kind });
         let had_quorum = self.connectivity.has_quorum;
         self.connectivity = connectivity_after(&self.original_spec, &self.failed_components);
         for (name, node) in &mut self.effective_spec.nodes {
@@ -267,46 +298,53 @@ impl FaultSimulation {
         }
         let names: Vec<NodeId> = self.original_spec.nodes.keys().cloned().collect();
         for name in names {
-            let (is_down, is_cut_off) =
-                (self.failed_components.nodes.contains(&name), self.connectivity.cut_off.contains(&name));
-            let Some(node) = self.state.nodes.get_mut(&name) else { continue };
-            match (node.membership, is_down || is_cut_off) {
-                (Membership::Online | Membership::Joining, true) => {
-                    node.membership = Membership::Suspect;
-                    let reason = if is_down { "silent" } else { "cut off" };
-                    node.suspicion = Some(Suspicion {
-                        number: 1,
-                        boot: node.incarnation.boot.clone(),
-                        since_ms: self.state.now_ms,
-                        reason: reason.into(),
-                    });
-                    if is_cut_off {
-                        emit(SimulationEventKind::CutOff { node: name });
-                    }
-                }
-                (Membership::Suspect, false) => {
-                    node.membership = Membership::Online;
-                    node.suspicion = None;
-                    emit(SimulationEventKind::Reconnected { node: name });
-                }
-                // The node was proven off while it was cut off. So it was reset, and it boots again now.
-                (Membership::Fenced, false) => {
-                    emit(SimulationEventKind::Reconnected { node: name.clone() });
-                    self.boot(&name);
-                }
-                (Membership::Online | Membership::Joining, false)
-                | (Membership::Suspect | Membership::Fenced, true)
-                | (Membership::Left, _) => {}
+            if let Some(kind) = self.update_node_membership(name) {
+                events.push(SimulationEvent { round: 0, kind });
             }
         }
         self.state.without_quorum = !self.connectivity.has_quorum;
-        match (had_quorum, self.connectivity.has_quorum) {
-            (true, false) => emit(SimulationEventKind::QuorumLost {
-                votes: self.connectivity.votes.0,
-                voters: self.connectivity.votes.1,
-            }),
-            (false, true) => emit(SimulationEventKind::QuorumRestored),
-            (true, true) | (false, false) => {}
+        if had_quorum != self.connectivity.has_quorum {
+            let (votes, voters) = self.connectivity.votes;
+            let kind = if had_quorum {
+                SimulationEventKind::QuorumLost { votes, voters }
+            } else {
+                SimulationEventKind::QuorumRestored
+            };
+            events.push(SimulationEvent { round: 0, kind });
+        }
+    }
+
+    /// Suspects a node that was lost, or brings back one that is reachable again. Returns the event to report.
+    fn update_node_membership(&mut self, name: NodeId) -> Option<SimulationEventKind> {
+        let is_down = self.failed_components.nodes.contains(&name);
+        let is_cut_off = self.connectivity.cut_off.contains(&name);
+        let is_lost = is_down || is_cut_off;
+        let node = self.state.nodes.get_mut(&name)?;
+        match node.membership {
+            Membership::Online | Membership::Joining if is_lost => {
+                node.membership = Membership::Suspect;
+                let reason = if is_down { "silent" } else { "cut off" };
+                node.suspicion = Some(Suspicion {
+                    number: 1,
+                    boot: node.incarnation.boot.clone(),
+                    since_ms: self.state.now_ms,
+                    reason: reason.into(),
+                });
+                is_cut_off.then_some(SimulationEventKind::CutOff { node: name })
+            }
+            Membership::Suspect if !is_lost => {
+                node.membership = Membership::Online;
+                node.suspicion = None;
+                Some(SimulationEventKind::Reconnected { node: name })
+            }
+            // The node was proven off while it was cut off. So it was reset, and it boots again now.
+            Membership::Fenced if !is_lost => {
+                self.boot(&name);
+                Some(SimulationEventKind::Reconnected { node: name })
+            }
+            Membership::Online | Membership::Joining | Membership::Suspect | Membership::Fenced | Membership::Left => {
+                None
+            }
         }
     }
 
@@ -316,33 +354,31 @@ impl FaultSimulation {
         if failure.operation != OpName::Monitor {
             return;
         }
-        let is_affected = |key: &ClaimKey| key.instance.resource == failure.resource && key.node == failure.node;
-        let keys: Vec<ClaimKey> = self.state.claims.keys().filter(|key| is_affected(key)).cloned().collect();
-        let is_online = self.state.nodes.get(&failure.node).is_some_and(|node| node.membership == Membership::Online);
+        let mut keys: Vec<ClaimKey> = self.state.claims_of(&failure.resource).map(|(key, _)| key.clone()).collect();
+        keys.retain(|key| key.node == failure.node);
+        let is_online = self.state.is_online(&failure.node);
         if keys.is_empty() || !is_online {
-            let reason = match is_online {
-                true => format!("{} does not run there", failure.resource),
-                false => format!("{} is lost", failure.node),
+            let reason = if is_online {
+                IgnoreReason::NotRunning(failure.resource.clone())
+            } else {
+                IgnoreReason::NodeLost(failure.node.clone())
             };
-            return events
-                .push(SimulationEvent { round: 0, kind: SimulationEventKind::FaultIgnored(fault.clone(), reason) });
+            events.push(SimulationEvent { round: 0, kind: SimulationEventKind::FaultIgnored(fault.clone(), reason) });
+            return;
         }
         for key in keys {
             report_failure(&mut self.state, &key, ActionKind::Monitor);
         }
     }
 
-    fn run_until_settled(
-        &mut self,
-        pending_failures: &mut [(FailedOperation, u32)],
-        events: &mut Vec<SimulationEvent>,
-    ) {
+    /// Plans and carries out until nothing is left to do, or until [`MAX_PLANS`] plans were made.
+    fn run_until_settled(&mut self, pending_failures: &mut [PendingFailure], events: &mut Vec<SimulationEvent>) {
         let spec = self.effective_spec.clone();
         let mut dry_run = DryRun::new(&spec, &self.state);
         let mut round = 0;
         for _ in 0..MAX_PLANS {
             let mut next_round = dry_run.decide();
-            // An agent that restarts keeps its attribute, so look only when all is done.
+            // An agent that restarts keeps its attribute, so attributes are updated only when nothing is left to do.
             if is_idle(&next_round) && self.attributes.update(&self.effective_spec, &mut dry_run.state) {
                 next_round = dry_run.decide();
             }
@@ -357,7 +393,7 @@ impl FaultSimulation {
                     self.state = dry_run.state;
                     return;
                 };
-                dry_run.pretend(&fence_step(node));
+                dry_run.pretend(&Step::fence(node));
                 self.fenced.insert(node.clone());
                 events
                     .push(SimulationEvent { round, kind: SimulationEventKind::WatchdogExpired { node: node.clone() } });
@@ -367,7 +403,7 @@ impl FaultSimulation {
             let mut needs_replan =
                 self.run_wave(&mut dry_run, waves.next().map_or(&[], Vec::as_slice), round, pending_failures, events);
             for decision in &next_round.fence_decisions {
-                dry_run.pretend(&fence_step(&decision.node));
+                dry_run.pretend(&Step::fence(&decision.node));
                 self.fenced.insert(decision.node.clone());
                 let FenceDecision { node, devices, executor, reason, .. } = decision.clone();
                 events.push(SimulationEvent {
@@ -392,16 +428,16 @@ impl FaultSimulation {
         dry_run: &mut DryRun<'_>,
         steps: &[Step],
         round: u32,
-        pending_failures: &mut [(FailedOperation, u32)],
+        pending_failures: &mut [PendingFailure],
         events: &mut Vec<SimulationEvent>,
     ) -> bool {
         let mut has_failed = false;
         for step in steps {
             let kind = match pending_failures
                 .iter_mut()
-                .find(|(failure, fail_count)| failure_matches(failure, step) && *fail_count < MAX_INJECTED_FAILURES)
+                .find(|pending| failure_matches(&pending.failure, step) && pending.fail_count < MAX_INJECTED_FAILURES)
             {
-                Some((failure, fail_count)) => {
+                Some(PendingFailure { failure, fail_count }) => {
                     *fail_count += 1;
                     fail_step(dry_run, step);
                     has_failed = true;
@@ -424,16 +460,17 @@ impl FaultSimulation {
     }
 }
 
-fn is_idle(round: &DryRunRound) -> bool {
-    round.waves.is_empty() && round.fence_decisions.is_empty() && !round.assignment_changed
+fn is_still_unplaced(unplaced: &UnplacedResource, running: &RunningResources) -> bool {
+    let runs_nowhere = running.nodes_of(&unplaced.resource).is_empty();
+    match unplaced.shortfall {
+        // If no copy is left, the resource counts as newly unplaced.
+        Shortfall::NotPromoted => !runs_nowhere && !running.is_promoted(&unplaced.resource),
+        Shortfall::NotRunning | Shortfall::TooFewInstances(..) => runs_nowhere,
+    }
 }
 
-fn fence_step(node: &NodeId) -> Step {
-    Step {
-        kind: StepKind::Fence { node: node.clone() },
-        key: ClaimKey { instance: InstanceId::plain(""), node: node.clone() },
-        reason: Reason::NodeLost { node: node.clone() },
-    }
+fn is_idle(round: &DryRunRound) -> bool {
+    round.waves.is_empty() && round.fence_decisions.is_empty() && !round.assignment_changed
 }
 
 fn failure_matches(failure: &FailedOperation, step: &Step) -> bool {

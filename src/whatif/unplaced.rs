@@ -1,17 +1,17 @@
-//! Finds which resources run, which have lost their home, and which lines of the manifests are the reason.
+//! Finds which resources run, which are unplaced, and which lines of the manifests are the reason.
 //!
-//! Input: a state, or an assignment that will be carried out; and the resources that ran before. Output: [`RunningResources`], and
-//! a [`UnplacedResource`] for each resource that has no home now.
+//! Input: a state, or an assignment that will be carried out; and the resources that ran before. Output:
+//! [`RunningResources`], and an [`UnplacedResource`] for each resource that is unplaced now.
 //!
-//! A plain resource has a home if it runs. A clone has a home if at least one copy runs, or as many as its `enough`
-//! says. If a copy was promoted before, one must also be promoted now. Other missing copies do not count, because the
-//! service still works.
+//! A resource that is not cloned is *placed* if it runs. A clone is placed if at least one copy runs, or as many as its
+//! `enough` says. If a copy was promoted before, one must also be promoted now. Other missing copies do not count,
+//! because the service still works.
 
 use crate::blockers::BlockerFinder;
 use crate::connectivity::Connectivity;
 use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
 use hafen_plan::{self as plan, Assignment, Verdict};
-use hafen_state::{Membership, Phase, State};
+use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The most reasons to name in one line of text.
@@ -21,7 +21,7 @@ const MAX_BLOCKERS_SHOWN: usize = 3;
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunningResources(pub BTreeMap<ResourceId, Vec<(NodeId, Role)>>);
 
-/// A resource without a home.
+/// A resource whose service is missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnplacedResource {
     pub resource: ResourceId,
@@ -33,11 +33,13 @@ pub struct UnplacedResource {
 impl UnplacedResource {
     /// The first reasons as text, with their lines: `: REASON (LINE); REASON (LINE)`. Empty if there are none.
     pub(super) fn blockers_text(&self) -> String {
-        let describe = |blocker: &PlacementBlocker| match &blocker.origin {
-            Some(origin) => format!("{} ({origin})", blocker.reason),
-            None => blocker.reason.clone(),
-        };
-        let blockers: Vec<String> = self.blockers.iter().take(MAX_BLOCKERS_SHOWN).map(describe).collect();
+        let mut blockers = Vec::new();
+        for blocker in self.blockers.iter().take(MAX_BLOCKERS_SHOWN) {
+            blockers.push(match &blocker.origin {
+                Some(origin) => format!("{} ({origin})", blocker.reason),
+                None => blocker.reason.clone(),
+            });
+        }
         if blockers.is_empty() { String::new() } else { format!(": {}", blockers.join("; ")) }
     }
 }
@@ -69,10 +71,12 @@ impl RunningResources {
     /// The resources that run now, on nodes that are online.
     pub fn from_state(state: &State) -> Self {
         let mut running = Self::default();
-        let is_online = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
-        let is_active = |phase: Phase| !matches!(phase, Phase::Starting | Phase::Stopping);
+
         for (key, claim) in &state.claims {
-            if is_online(&key.node) && is_active(claim.phase) && claim.failure.is_none() {
+            if state.is_online(&key.node)
+                && !matches!(claim.phase, Phase::Starting | Phase::Stopping)
+                && claim.failure.is_none()
+            {
                 running.add(&key.instance, &key.node, claim.role);
             }
         }
@@ -80,13 +84,12 @@ impl RunningResources {
     }
 
     /// The resources that will run after the assignment is carried out, on nodes that are online in this state. The
-    /// instances in `stuck` are left out.
+    /// instances in `stuck_instances` are left out.
     pub fn from_assignment(assignment: &Assignment, state: &State, stuck_instances: &BTreeSet<InstanceId>) -> Self {
         let mut running = Self::default();
         let placed = assignment.placements.iter().filter_map(|(id, assigned)| Some((id, assigned.as_ref()?)));
-        let is_online = |node: &NodeId| state.nodes.get(node).is_some_and(|node| node.membership == Membership::Online);
         for (id, assigned) in
-            placed.filter(|(id, assigned)| is_online(&assigned.node) && !stuck_instances.contains(*id))
+            placed.filter(|(id, assigned)| state.is_online(&assigned.node) && !stuck_instances.contains(*id))
         {
             match assignment.verdicts.get(id) {
                 Some(Verdict::Blocked(_)) => {}
@@ -103,7 +106,9 @@ impl RunningResources {
     }
 
     fn sorted(mut self) -> Self {
-        self.0.values_mut().for_each(|nodes| nodes.sort());
+        for nodes in self.0.values_mut() {
+            nodes.sort();
+        }
         self
     }
 
@@ -115,32 +120,33 @@ impl RunningResources {
         self.nodes_of(resource).iter().any(|(_, role)| *role == Role::Promoted)
     }
 
-    /// The resources that had a home before and have none now, in order of name.
+    /// The resources that were placed before and are unplaced now, in order of name.
     pub fn shortfalls_since(&self, spec: &Spec, previous: &Self) -> BTreeMap<ResourceId, Shortfall> {
         let clones = spec.clones_by_resource();
-        let shortfall_of = |resource: &ResourceId| -> Option<Shortfall> {
-            let (count_before, count_now) = (previous.nodes_of(resource).len(), self.nodes_of(resource).len());
-            if count_now == 0 {
-                return Some(Shortfall::NotRunning);
-            }
-            let min_instances = clones
-                .get(resource)
-                .and_then(|clone| clone.min_running)
-                .map_or(1, |min_instances| min_instances as usize);
-            if count_now < min_instances.min(count_before) {
-                return Some(Shortfall::TooFewInstances(count_now, min_instances.min(count_before)));
-            }
-            (previous.is_promoted(resource) && !self.is_promoted(resource)).then_some(Shortfall::NotPromoted)
-        };
-        let ran_before = previous.0.keys().filter(|resource| !previous.nodes_of(resource).is_empty());
-        ran_before.filter_map(|resource| Some((resource.clone(), shortfall_of(resource)?))).collect()
+        let mut shortfalls = BTreeMap::new();
+        for (resource, previous_nodes) in previous.0.iter().filter(|(_, nodes)| !nodes.is_empty()) {
+            let count = self.nodes_of(resource).len();
+            let min_running = clones.get(resource).and_then(|clone| clone.min_running).unwrap_or(1);
+            let needed = previous_nodes.len().min(min_running as usize);
+            let shortfall = if count == 0 {
+                Shortfall::NotRunning
+            } else if count < needed {
+                Shortfall::TooFewInstances(count, needed)
+            } else if previous.is_promoted(resource) && !self.is_promoted(resource) {
+                Shortfall::NotPromoted
+            } else {
+                continue;
+            };
+            shortfalls.insert(resource.clone(), shortfall);
+        }
+        shortfalls
     }
 }
 
-/// The resources that are wanted, run nowhere in this state, and will not start either. Or that run, and will be promoted
-/// nowhere.
+/// The resources that should run but neither run nor will start, and those that run but will be promoted nowhere.
 pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Connectivity) -> Vec<UnplacedResource> {
-    let (assignment, running) = (plan::assign(spec, state), RunningResources::from_state(state));
+    let assignment = plan::assign(spec, state);
+    let running = RunningResources::from_state(state);
     let blocked = assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Blocked(_)));
     let unplaced_ids = blocked.map(|(id, _)| id).chain(plan::unplaced_instances(&assignment).into_keys());
     let names: BTreeSet<&ResourceId> =

@@ -1,25 +1,25 @@
-//! Tries every loss of up to a given number of parts: which resources would have no home, and when would the quorum be
+//! Tries every loss of up to a given number of parts: which resources would be unplaced, and when would the quorum be
 //! lost?
 //!
-//! Input: a spec, the state before, and the number of parts that may be lost ([`SurveyOptions`]). Output: a [`SurvivalReport`].
+//! Input: a spec, the state before, and [`SurveyOptions`]. Output: a [`SurvivalReport`].
 //!
-//! The steps: list the parts that can be lost → for every combination, find the remaining nodes (`links`) → group
-//! losses with the same effect (`equal`) → plan one loss of each group → report the resources that lost their home,
-//! with the lines of the manifests that are the reason. A resource is not reported for a loss if a smaller loss inside
-//! it already takes the resource's home.
+//! 1. List the parts that can be lost.
+//! 2. For every combination, find the remaining nodes (`connectivity`).
+//! 3. Group losses with the same effect (`equivalence`), and plan one loss of each group.
+//! 4. Report the unplaced resources, with the lines of the manifests that are the reason. A resource is not reported for
+//!    a loss if it is already unplaced after a smaller loss inside it.
 //!
 //! Usually `plan::assign` alone is enough to judge a loss: it takes every node that can be proven off as off, and every
-//! resource with an assigned node as running. A property test compares this with the full simulation (`play`) for every
-//! loss.
+//! resource with an assigned node as running. A property test compares this with the full simulation for every loss.
 //!
 //! The caller may run jobs in parallel ([`JobRunner`]). The result does not depend on it.
 
 use crate::blockers::BlockerFinder;
-use crate::connectivity::{Connectivity, FailedComponents, connectivity_after, working_fence_levels};
+use crate::connectivity::{Connectivity, FailedComponents, cluster_nodes, connectivity_after, working_fence_levels};
 use crate::equivalence::{EquivalentNodes, LossEffect};
-use crate::unplaced::{RunningResources, Shortfall, UnplacedResource};
+use crate::unplaced::{RunningResources, Shortfall, UnplacedResource, unplaced_resources};
 use hafen_model::scenario::ScenarioFault;
-use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, NodeRole, ResourceId, Spec};
+use hafen_model::{DeviceId, FenceWhen, MonitorResult, NodeId, ResourceId, Spec};
 use hafen_plan as plan;
 use hafen_state::{Membership, State, Suspicion};
 use std::collections::{BTreeMap, BTreeSet};
@@ -71,7 +71,7 @@ pub struct SurveyOptions {
 }
 
 impl SurveyOptions {
-    /// Up to `losses` parts of any kind. The label `rack` names the racks.
+    /// Up to `max_losses` parts of any kind. The label `rack` names the racks.
     pub fn all_kinds(max_losses: usize) -> Self {
         let component_kinds =
             [ComponentKind::Nodes, ComponentKind::Racks, ComponentKind::Links, ComponentKind::Devices].into();
@@ -98,10 +98,10 @@ pub fn run_sequentially(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
 /// The result of a survey.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SurvivalReport {
-    /// The number of combinations. `tried` says how many of them were planned.
+    /// The number of combinations. `planned_count` says how many of them were planned.
     pub loss_count: u64,
     pub planned_count: u64,
-    /// The resources that have no home even without a loss.
+    /// The resources that are unplaced even without a loss.
     pub already_unplaced: Vec<UnplacedResource>,
     /// The losses after which no majority of the voters remains. Larger losses that contain one of these are left out.
     pub quorum_losses: Vec<Vec<ClusterComponent>>,
@@ -109,13 +109,13 @@ pub struct SurvivalReport {
 }
 
 impl SurvivalReport {
-    /// Whether every loss leaves a quorum, and a home for every resource that ran before.
+    /// Whether every loss leaves a quorum, and a node for every resource that ran before.
     pub fn survives(&self) -> bool {
         self.quorum_losses.is_empty() && self.harmful_losses.is_empty()
     }
 }
 
-/// A loss after which resources have no home, although they have one after every smaller loss inside it.
+/// A loss after which resources are unplaced, although they are placed after every smaller loss inside it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HarmfulLoss {
     pub lost_components: Vec<ClusterComponent>,
@@ -131,18 +131,14 @@ pub fn survey(
     options: &SurveyOptions,
     runner: JobRunner<'_>,
 ) -> Result<SurvivalReport, TooManyLosses> {
-    let survey = LossSurvey::new_shortfalls(spec, state, options)?;
+    let survey = LossSurvey::new(spec, state, options)?;
     let mut report = SurvivalReport {
-        already_unplaced: crate::unplaced::unplaced_resources(
-            spec,
-            state,
-            &connectivity_after(spec, &survey.already_failed),
-        ),
+        already_unplaced: unplaced_resources(spec, state, &connectivity_after(spec, &survey.already_failed)),
         ..SurvivalReport::default()
     };
     let mut cases: Vec<LossCase> = Vec::new();
     let mut case_by_effect: BTreeMap<LossEffect, usize> = BTreeMap::new();
-    // The result for each loss: None if no majority remains, otherwise the position of its trial.
+    // The result for each loss: None if no majority remains, otherwise the position of its case.
     let mut case_by_loss: BTreeMap<Vec<usize>, Option<usize>> = BTreeMap::new();
     for size in 1..=options.max_losses.min(survey.components.len()) {
         let first_new_case = cases.len();
@@ -181,17 +177,24 @@ pub fn survey(
     Ok(report)
 }
 
-/// A trial, and the resources to report for it.
+/// The position of a case, and the resources to report for it.
 type CaseShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
 
 /// One loss, which stands for all losses with the same effect.
 struct LossCase {
     failed_components: FailedComponents,
     connectivity: Connectivity,
-    /// The resources without a home after this loss. Set when the loss has been planned.
+    /// The resources that are unplaced after this loss. Set when the loss has been planned.
     shortfalls: OnceLock<BTreeMap<ResourceId, Shortfall>>,
 }
 
+impl LossCase {
+    fn is_unplaced(&self, resource: &ResourceId) -> bool {
+        self.shortfalls.get().is_some_and(|shortfalls| shortfalls.contains_key(resource))
+    }
+}
+
+/// What all losses of one survey have in common.
 struct LossSurvey<'a> {
     spec: &'a Spec,
     state: &'a State,
@@ -207,10 +210,9 @@ struct LossSurvey<'a> {
 }
 
 impl<'a> LossSurvey<'a> {
-    fn new_shortfalls(spec: &'a Spec, state: &'a State, options: &SurveyOptions) -> Result<Self, TooManyLosses> {
-        let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
-        let is_online = |name: &NodeId| state.nodes.get(name).is_some_and(|node| node.membership == Membership::Online);
-        let offline_nodes = members().map(|(name, _)| name).filter(|name| !is_online(name)).cloned().collect();
+    fn new(spec: &'a Spec, state: &'a State, options: &SurveyOptions) -> Result<Self, TooManyLosses> {
+        let offline_nodes =
+            cluster_nodes(spec).map(|(name, _)| name).filter(|name| !state.is_online(name)).cloned().collect();
         let racks = nodes_by_rack(spec, options);
         let components = losable_components(spec, options, &racks);
         let loss_count = (1..=options.max_losses.min(components.len())).try_fold(0_u64, |sum, size| {
@@ -242,18 +244,24 @@ impl<'a> LossSurvey<'a> {
         let mut failed = self.already_failed.clone();
         for component in loss {
             match &self.components[*component] {
-                ClusterComponent::Node(node) => _ = failed.nodes.insert(node.clone()),
+                ClusterComponent::Node(node) => {
+                    failed.nodes.insert(node.clone());
+                }
                 ClusterComponent::Rack(rack) => {
                     failed.nodes.extend(self.racks.get(rack).into_iter().flatten().cloned())
                 }
-                ClusterComponent::Link(link) => _ = failed.links.insert(*link),
-                ClusterComponent::Device(device) => _ = failed.devices.insert(device.clone()),
+                ClusterComponent::Link(link) => {
+                    failed.links.insert(*link);
+                }
+                ClusterComponent::Device(device) => {
+                    failed.devices.insert(device.clone());
+                }
             }
         }
         failed
     }
 
-    /// The resources without a home after a loss.
+    /// The resources that are unplaced after a loss.
     fn shortfalls_after(&self, case: &LossCase) -> BTreeMap<ResourceId, Shortfall> {
         let lost_count =
             case.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
@@ -270,7 +278,8 @@ impl<'a> LossSurvey<'a> {
         }
         // A resource with an assigned node may still wait for one without a node, or for more copies of a clone. Only
         // the order of the steps shows that.
-        let (spec, mut state) = (self.spec_after_loss(case), self.state_after_fencing(self.state, &case.connectivity));
+        let spec = self.spec_after_loss(case);
+        let mut state = self.state_after_fencing(self.state, &case.connectivity);
         let assignment = plan::assign(&spec, &state);
         assignment.commit(&mut state);
         let stuck = plan::order_without_notices(&spec, &state).stuck();
@@ -316,7 +325,7 @@ impl<'a> LossSurvey<'a> {
         spec
     }
 
-    /// Reports the losses of one size after which more resources have no home than after any smaller loss inside them.
+    /// Reports the losses of one size after which more resources are unplaced than after any smaller loss inside them.
     fn report_losses(
         &self,
         losses_of_size: &[Vec<usize>],
@@ -324,27 +333,25 @@ impl<'a> LossSurvey<'a> {
         case_by_loss: &BTreeMap<Vec<usize>, Option<usize>>,
         runner: JobRunner<'_>,
     ) -> Vec<HarmfulLoss> {
-        let no_shortfalls = BTreeMap::new();
-        let shortfalls_of = |loss: &Vec<usize>| {
-            let case = case_by_loss.get(loss).copied().flatten();
-            case.and_then(|case| cases[case].shortfalls.get()).unwrap_or(&no_shortfalls)
-        };
         // Losses with the same effect become one entry of the report.
         let mut groups: BTreeMap<CaseShortfalls<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
         for loss in losses_of_size {
-            let smaller: Vec<_> = smaller_losses(loss).map(|smaller| shortfalls_of(&smaller).clone()).collect();
-            let new_shortfalls: Vec<(&ResourceId, Shortfall)> = shortfalls_of(loss)
-                .iter()
-                .filter(|(resource, _)| !smaller.iter().any(|smaller| smaller.contains_key(*resource)))
-                .map(|(resource, shortfall)| (resource, *shortfall))
-                .collect();
-            if let (false, Some(Some(case))) = (new_shortfalls.is_empty(), case_by_loss.get(loss)) {
-                groups.entry((*case, new_shortfalls)).or_default().push(loss);
+            let Some(&Some(case)) = case_by_loss.get(loss) else { continue };
+            let smaller_cases: Vec<&LossCase> =
+                smaller_losses(loss).filter_map(|smaller| Some(&cases[(*case_by_loss.get(&smaller)?)?])).collect();
+            let mut new_shortfalls = Vec::new();
+            for (resource, shortfall) in cases[case].shortfalls.get().into_iter().flatten() {
+                if !smaller_cases.iter().any(|smaller| smaller.is_unplaced(resource)) {
+                    new_shortfalls.push((resource, *shortfall));
+                }
+            }
+            if !new_shortfalls.is_empty() {
+                groups.entry((case, new_shortfalls)).or_default().push(loss);
             }
         }
         let mut groups: Vec<_> = groups.into_iter().collect();
         groups.sort_by(|(_, a), (_, b)| a.cmp(b));
-        // The reasons for one trial have most of their work in common.
+        // The reasons for one case have most of their work in common.
         let explanations: Vec<OnceLock<Vec<UnplacedResource>>> = groups.iter().map(|_| OnceLock::new()).collect();
         runner(groups.len(), &|index| {
             let (case, new_shortfalls) = &groups[index].0;
@@ -365,33 +372,34 @@ impl<'a> LossSurvey<'a> {
     }
 
     fn explain_unplaced(&self, case: &LossCase, shortfalls: &[(&ResourceId, Shortfall)]) -> Vec<UnplacedResource> {
-        let (spec, mut state) = (self.spec_after_loss(case), self.state_after_fencing(self.state, &case.connectivity));
+        let spec = self.spec_after_loss(case);
+        let mut state = self.state_after_fencing(self.state, &case.connectivity);
         plan::assign(&spec, &state).commit(&mut state);
         let finder = BlockerFinder::new(&spec, &state, &case.connectivity);
         shortfalls.iter().map(|(resource, shortfall)| finder.explain_unplaced(resource, *shortfall)).collect()
     }
 }
 
-/// The parts that can be lost, in order: nodes, racks, links, devices.
-/// Each part that can be lost, with the faults that its loss is.
+/// Each part that can be lost, with the faults that simulate its loss.
 pub fn single_losses(spec: &Spec) -> Vec<(ClusterComponent, Vec<ScenarioFault>)> {
     let options = SurveyOptions::all_kinds(1);
     let racks = nodes_by_rack(spec, &options);
-    let faults_of = |component: &ClusterComponent| match component {
-        ClusterComponent::Node(node) => vec![ScenarioFault::NodeDown(node.clone())],
-        ClusterComponent::Rack(rack) => racks[rack].iter().cloned().map(ScenarioFault::NodeDown).collect(),
-        ClusterComponent::Link(link) => vec![ScenarioFault::LinkDown(*link)],
-        ClusterComponent::Device(device) => vec![ScenarioFault::DeviceDown(device.clone())],
-    };
-    losable_components(spec, &options, &racks)
-        .iter()
-        .map(|component| (component.clone(), faults_of(component)))
-        .collect()
+    let mut losses = Vec::new();
+    for component in losable_components(spec, &options, &racks) {
+        let faults = match &component {
+            ClusterComponent::Node(node) => vec![ScenarioFault::NodeDown(node.clone())],
+            ClusterComponent::Rack(rack) => racks[rack].iter().cloned().map(ScenarioFault::NodeDown).collect(),
+            ClusterComponent::Link(link) => vec![ScenarioFault::LinkDown(*link)],
+            ClusterComponent::Device(device) => vec![ScenarioFault::DeviceDown(device.clone())],
+        };
+        losses.push((component, faults));
+    }
+    losses
 }
 
 fn nodes_by_rack(spec: &Spec, options: &SurveyOptions) -> BTreeMap<String, BTreeSet<NodeId>> {
     let mut racks: BTreeMap<String, BTreeSet<NodeId>> = BTreeMap::new();
-    for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
+    for (name, node) in cluster_nodes(spec) {
         if let Some(rack) = node.labels.get(&options.rack_label) {
             racks.entry(rack.clone()).or_default().insert(name.clone());
         }
@@ -399,40 +407,42 @@ fn nodes_by_rack(spec: &Spec, options: &SurveyOptions) -> BTreeMap<String, BTree
     racks
 }
 
+/// The parts that can be lost, in order: nodes, racks, links, devices.
 fn losable_components(
     spec: &Spec,
     options: &SurveyOptions,
     racks: &BTreeMap<String, BTreeSet<NodeId>>,
 ) -> Vec<ClusterComponent> {
     let mut components = Vec::new();
-    let members = || spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
     for kind in &options.component_kinds {
         match kind {
-            ComponentKind::Nodes => components.extend(members().map(|(name, _)| ClusterComponent::Node(name.clone()))),
+            ComponentKind::Nodes => {
+                components.extend(cluster_nodes(spec).map(|(name, _)| ClusterComponent::Node(name.clone())))
+            }
             ComponentKind::Racks => components.extend(racks.keys().map(|rack| ClusterComponent::Rack(rack.clone()))),
             ComponentKind::Links => {
-                let link_count = members().map(|(_, node)| node.addresses.len()).max().unwrap_or(0);
+                let link_count = cluster_nodes(spec).map(|(_, node)| node.addresses.len()).max().unwrap_or(0);
                 components.extend((0..link_count).map(ClusterComponent::Link));
             }
             // A device for watchdogs stands for the watchdogs in all nodes. It cannot fail as a whole.
             ComponentKind::Devices => {
-                let used: BTreeSet<&DeviceId> = members().flat_map(|(_, node)| node.fencing.iter().flatten()).collect();
-                let can_fail_as_whole =
-                    |name: &DeviceId| spec.devices.get(name).is_some_and(|device| !device.is_watchdog());
-                components.extend(
-                    used.into_iter()
-                        .filter(|name| can_fail_as_whole(name))
-                        .map(|name| ClusterComponent::Device(name.clone())),
-                );
+                let used: BTreeSet<&DeviceId> =
+                    cluster_nodes(spec).flat_map(|(_, node)| node.fencing.iter().flatten()).collect();
+                for name in used {
+                    if spec.devices.get(name).is_some_and(|device| !device.is_watchdog()) {
+                        components.push(ClusterComponent::Device(name.clone()));
+                    }
+                }
             }
         }
     }
     components
 }
 
-/// All losses that contain one part less.
+/// All losses that contain one part less, but not the empty one.
 fn smaller_losses(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
-    (0..loss.len()).filter(|_| loss.len() > 1).map(|left_out| {
+    let count = if loss.len() > 1 { loss.len() } else { 0 };
+    (0..count).map(|left_out| {
         let remaining = loss.iter().enumerate().filter(|(index, _)| *index != left_out);
         remaining.map(|(_, component)| *component).collect()
     })
@@ -440,21 +450,23 @@ fn smaller_losses(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
 
 /// All sets of `size` numbers below `bound`, each in ascending order.
 fn combinations(bound: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
-    let mut next: Option<Vec<usize>> = (size <= bound).then(|| (0..size).collect());
+    let mut next: Option<Vec<usize>> = if size <= bound { Some((0..size).collect()) } else { None };
     std::iter::from_fn(move || {
         let current = next.take()?;
         let position = (0..size).rev().find(|position| current[*position] < bound - size + position);
         next = position.map(|position| {
             let mut successor = current.clone();
             successor[position] += 1;
-            (position + 1..size).for_each(|later| successor[later] = successor[later - 1] + 1);
+            for later in position + 1..size {
+                successor[later] = successor[later - 1] + 1;
+            }
             successor
         });
         Some(current)
     })
 }
 
-/// The number of ways to choose `size` of `of` parts. None: the number is too large for the type.
+/// The number of ways to choose `size` of `total` parts. None: the number is too large for the type.
 fn binomial(total: u64, size: u64) -> Option<u64> {
     (0..size).try_fold(1_u64, |loss_count, step| Some(loss_count.checked_mul(total - step)? / (step + 1)))
 }

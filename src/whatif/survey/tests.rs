@@ -165,7 +165,7 @@ fn cluster() -> impl Strategy<Value = TestCluster> {
 /// Simulates every loss separately and completely, without grouping equal losses.
 fn brute_force(w: &TestCluster, losses: usize) -> BTreeSet<String> {
     let state = healthy_state(&w.spec);
-    let survey = LossSurvey::new_shortfalls(&w.spec, &state, &SurveyOptions::all_kinds(losses)).unwrap();
+    let survey = LossSurvey::new(&w.spec, &state, &SurveyOptions::all_kinds(losses)).unwrap();
     let mut unplaced_by_loss: BTreeMap<Vec<usize>, Option<BTreeSet<ResourceId>>> = BTreeMap::new();
     let mut lines = BTreeSet::new();
     for size in 1..=losses {
