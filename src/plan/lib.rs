@@ -28,13 +28,12 @@ mod target_checks;
 #[cfg(test)]
 mod testing;
 
+pub use explain::dry_run::{DryRun, DryRunRound};
 pub use explain::obstacles::{
     MissingAgent, ObstacleCause, ObstacleFinder, ObstacleHint, PlacementObstacle, can_fail_over, missing_agents,
     obstacles_on_node, resources_with_failover, standby_resources,
 };
-pub use explain::predict::{
-    DryRun, DryRunRound, PredictedAction, PredictedKind, Prediction, predict, predict_with_outages,
-};
+pub use explain::predict::{PredictedAction, PredictedKind, Prediction, predict, predict_with_outages};
 pub use explain::situation::situation;
 pub use explain::suggestions::{SearchCoverage, SuggestedChange, changes_to_run_on};
 pub use explain::timeline::{EstimateSource, PredictedOutage, TimeEstimate};

@@ -1,6 +1,6 @@
 //! Runs the planner on the small clusters of `state::testing`, and returns its results as short texts.
 
-use super::explain::predict::DryRun;
+use super::explain::dry_run::DryRun;
 use super::{Assignment, Graph, Step, StepKind, assign, order};
 use hafen_model::Role;
 pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};

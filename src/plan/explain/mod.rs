@@ -6,6 +6,7 @@
 //!
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 
+pub mod dry_run;
 mod file_reports;
 pub mod obstacles;
 pub mod predict;

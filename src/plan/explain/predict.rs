@@ -3,29 +3,16 @@
 //! Input: a new spec and the state it would meet. Output: the actions in the order in which they could happen, combined
 //! as people think of them: a stop and a start elsewhere is a move, a stop and a start on one node is a restart.
 //!
-//! Works on a copy of the state: assign → order → treat every ready step as done → repeat until nothing is left.
-//! Bounded by [`ROUNDS_PER_RESOURCE`]. Two things cannot be known and are left out: what a probe will find, and
-//! promotion scores that agents set only once they run.
+//! It carries out a [`DryRun`]. Two things cannot be known and are left out: what a probe will find, and promotion
+//! scores that agents set only once they run.
 
-use super::file_reports;
-use crate::assign;
+use crate::explain::dry_run::DryRun;
 use crate::explain::timeline::{PredictedOutage, StepId, TimeEstimate, Timeline, step_duration};
-use crate::order::graph::{Graph, Step, StepKind};
-use crate::order::order_without_notices;
-use crate::place::fencing::FenceDecision;
-use hafen_model::compat::RELEASED_PROBE_TEXT;
-use hafen_model::{
-    ActionKind, CloneSpec, Epoch, InstanceDefinition, InstanceId, MonitorResult, NodeId, Reason, ResourceId, Role, Spec,
-};
-use hafen_state::query::definition_with_clone;
-use hafen_state::{Claim, ClaimKey, Membership, NodeDocument, Phase, Probe, ProbeKey, State};
+use crate::order::graph::{Step, StepKind};
+use hafen_model::{InstanceId, NodeId, Reason, Spec};
+use hafen_state::{ClaimKey, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
-
-/// The limit of rounds per resource. A plan needs far fewer: one round per step of the longest chain of orders, stops
-/// and starts. The limit ends a prediction that would alternate forever.
-const ROUNDS_PER_RESOURCE: usize = 8;
 
 /// One action, as people see it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -77,237 +64,13 @@ pub fn predict(spec: &Spec, state: &State) -> Vec<PredictedAction> {
 
 /// The prediction that `hafen plan` shows: the actions that this spec would cause, and the outages.
 pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
-    let mut dry_run = DryRun { timeline: Some(Timeline::default()), ..DryRun::new(spec, state) };
+    let mut dry_run = DryRun::new(spec, state);
+    dry_run.timeline = Some(Timeline::default());
     dry_run.finish();
     let timeline = dry_run.timeline.take().unwrap_or_default();
     let mut actions = combine_steps(spec, dry_run.done, state);
     link_dependencies(&mut actions, &timeline);
     Prediction { actions, outages: timeline.outages(state) }
-}
-
-/// A copy of the state in which steps count as done without a cluster. Shows what a plan leads to.
-pub struct DryRun<'a> {
-    spec: &'a Spec,
-    clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
-    pub state: State,
-    /// The steps done so far, in order. A fenced node appears as a `Fence` step.
-    pub done: Vec<Step>,
-    /// The times of the steps; None: nobody asked for them.
-    timeline: Option<Timeline>,
-}
-
-/// What can be done next.
-pub struct DryRunRound {
-    /// The assignment changed.
-    pub assignment_changed: bool,
-    /// The ready steps, and then what can follow them without a new plan ([`Graph::waves`]).
-    pub waves: Vec<Vec<Step>>,
-    pub fence_decisions: Vec<FenceDecision>,
-    /// Silent nodes that must be proven off, by whatever evidence.
-    pub awaited_nodes: BTreeSet<NodeId>,
-    /// The graph that the steps come from.
-    pub graph: Graph,
-}
-
-impl<'a> DryRun<'a> {
-    pub fn new(spec: &'a Spec, state: &State) -> Self {
-        let clones = spec.clones_by_resource();
-        let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
-        // The node documents of the new spec will be in force.
-        for (name, node) in &mut dry_run.state.nodes {
-            if let Some(document) = spec.nodes.get(name) {
-                let devices = spec.devices.clone();
-                node.document = Some(Arc::new(NodeDocument { node: document.clone(), devices }));
-            }
-        }
-        dry_run.state.awaited_monitors.clear();
-        file_reports::predict_file_reports(spec, &mut dry_run.state);
-        dry_run
-    }
-
-    /// Assigns, then treats every ready step as done. Returns false if nothing was left to do.
-    pub fn round(&mut self) -> bool {
-        self.run_waves(1)
-    }
-
-    /// Assigns, then treats as done at most so many waves of the plan. Returns false if nothing was left to do.
-    fn run_waves(&mut self, max_waves: usize) -> bool {
-        let DryRunRound { assignment_changed, waves, fence_decisions, awaited_nodes: _, graph } = self.decide();
-        // A fencing changes what has to follow.
-        let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
-        let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
-        steps.extend(fence_decisions.iter().map(|decision| Step::fence(&decision.node)));
-        let is_timed = self.timeline.is_some();
-        let mut durations: Vec<TimeEstimate> = Vec::new();
-        for step in &steps {
-            if is_timed {
-                durations.push(step_duration(self.spec, &self.state, step));
-            }
-            self.pretend(step);
-        }
-        if let Some(timeline) = &mut self.timeline {
-            timeline.add_round(&graph, &steps, &durations);
-        }
-        let has_acted = !steps.is_empty();
-        self.done.extend(steps);
-        has_acted || assignment_changed
-    }
-
-    /// Plans and carries out until nothing is left to do. Returns false if it gave up after far more plans than are
-    /// ever needed.
-    pub fn finish(&mut self) -> bool {
-        let max_rounds = 100 + ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
-        (0..max_rounds).any(|_| !self.run_waves(usize::MAX))
-    }
-
-    /// Commits the assignment, and returns what can be done now without doing it.
-    pub fn decide(&mut self) -> DryRunRound {
-        let assignment = assign(self.spec, &self.state);
-        let assignment_changed = assignment.commit(&mut self.state);
-        // A prediction does not show the notices to other copies.
-        let graph = order_without_notices(self.spec, &self.state);
-        let mut waves = graph.waves();
-        // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
-        if let Some(probe_wave) = waves.iter().position(|wave| wave.iter().any(|step| step.kind == StepKind::Probe)) {
-            waves.truncate(probe_wave + 1);
-        }
-        DryRunRound {
-            assignment_changed,
-            waves,
-            fence_decisions: assignment.fence,
-            awaited_nodes: assignment.awaited,
-            graph,
-        }
-    }
-
-    /// Treats a step as done, whatever the plan says of it.
-    pub fn pretend(&mut self, step: &Step) {
-        let key = step.key.clone();
-        match &step.kind {
-            StepKind::Probe => self.record_probe(&key, ""),
-            StepKind::Start => self.apply_start(key),
-            StepKind::Stop => {
-                self.state.claims.remove(&key);
-                self.record_probe(&key, RELEASED_PROBE_TEXT);
-            }
-            StepKind::Promote => self.set_role(&key, Role::Promoted),
-            StepKind::Demote => self.set_role(&key, Role::Unpromoted),
-            StepKind::Notify { .. } => {}
-            StepKind::Reload => self.apply_reload(&key),
-            StepKind::MigrateTo => self.apply_migrate_to(&key),
-            StepKind::MigrateFrom => self.apply_migrate_from(&key),
-            StepKind::Fence { node } => {
-                self.state.claims.retain(|key, _| &key.node != node);
-                if let Some(node) = self.state.nodes.get_mut(node) {
-                    node.membership = Membership::Fenced;
-                }
-            }
-        }
-    }
-
-    fn record_probe(&mut self, key: &ClaimKey, text: &str) {
-        let resource = &key.instance.resource;
-        let (Some(node), Some(definition)) = (self.state.nodes.get(&key.node), self.spec.resources.get(resource))
-        else {
-            return;
-        };
-        let probe = Probe {
-            incarnation: node.incarnation.clone(),
-            identity: definition.identity_digest(),
-            reading: MonitorResult::Stopped,
-            at: self.state.index,
-            text: text.to_owned(),
-        };
-        self.state.probes.insert(ProbeKey { resource: resource.clone(), node: key.node.clone() }, probe);
-    }
-
-    fn apply_start(&mut self, key: ClaimKey) {
-        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let Some(node) = self.state.nodes.get(&key.node) else { return };
-        let is_promotable = definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
-        // Only this prediction uses the definition, so its digest only has to be unique here.
-        let digest = definition.resource.identity_digest();
-        self.state.definitions.insert(digest, Arc::new(definition));
-        let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
-        let facts = assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
-        let prerequisites = facts.map(|fact| fact.instance.clone()).collect();
-        let claim = Claim {
-            incarnation: node.incarnation.clone(),
-            epoch: Epoch(self.state.last_epoch.0 + 1),
-            definition: digest,
-            phase: Phase::Running,
-            role: if is_promotable { Role::Unpromoted } else { Role::Started },
-            granted_at: self.state.index,
-            changed_at: self.state.index,
-            since_ms: self.state.now_ms,
-            after: prerequisites,
-            found_by_probe: false,
-            failure: None,
-        };
-        self.state.last_epoch = claim.epoch;
-        self.state.claims.insert(key.clone(), claim);
-        if let Some(guest) = self.spec.guests.all.get(&key.instance.resource) {
-            self.state.started_guests.insert(key.instance.resource.clone(), Arc::clone(guest));
-        }
-        file_reports::report_files_applied(self.spec, &mut self.state, &key);
-        self.state.record_role_change(self.spec, &key, ActionKind::Start);
-    }
-
-    fn definition_of(&self, resource: &ResourceId) -> Option<InstanceDefinition> {
-        definition_with_clone(self.spec, resource, self.clones.get(resource).copied())
-    }
-
-    fn apply_reload(&mut self, key: &ClaimKey) {
-        let Some(definition) = self.definition_of(&key.instance.resource) else { return };
-        let digest = definition.resource.identity_digest();
-        self.state.definitions.insert(digest, Arc::new(definition));
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.definition = digest;
-            claim.phase = Phase::Running;
-        }
-        file_reports::report_files_applied(self.spec, &mut self.state, key);
-    }
-
-    fn apply_migrate_to(&mut self, key: &ClaimKey) {
-        let Some(source_claim) = self.state.claims.get_mut(key) else { return };
-        source_claim.phase = Phase::Migrated;
-        let source_claim = source_claim.clone();
-        let Some(assigned) = self.state.assignment.get(&key.instance) else { return };
-        let target = ClaimKey { instance: key.instance.clone(), node: assigned.to.node.clone() };
-        let Some(node) = self.state.nodes.get(&target.node) else { return };
-        let epoch = Epoch(self.state.last_epoch.0 + 1);
-        self.state.last_epoch = epoch;
-
-        // A migration that was already under way has both claims.
-        self.state.claims.entry(target).or_insert(Claim {
-            incarnation: node.incarnation.clone(),
-            epoch,
-            phase: Phase::MigratingFrom,
-            found_by_probe: false,
-            ..source_claim
-        });
-    }
-
-    fn apply_migrate_from(&mut self, key: &ClaimKey) {
-        let claim_keys: Vec<ClaimKey> =
-            self.state.claims_of(&key.instance.resource).map(|(other, _)| other.clone()).collect();
-        for other in claim_keys.into_iter().filter(|other| other.instance == key.instance && other != key) {
-            self.state.claims.remove(&other);
-            self.record_probe(&other, RELEASED_PROBE_TEXT);
-        }
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.phase = Phase::Running;
-        }
-    }
-
-    fn set_role(&mut self, key: &ClaimKey, role: Role) {
-        if let Some(claim) = self.state.claims.get_mut(key) {
-            claim.role = role;
-            claim.phase = Phase::Running;
-        }
-        let action = if role == Role::Promoted { ActionKind::Promote } else { ActionKind::Demote };
-        self.state.record_role_change(self.spec, key, action);
-    }
 }
 
 /// Combines the stop and the start of an instance into one action. Leaves out probes and notices.
@@ -428,29 +191,4 @@ fn has_step(action: &PredictedAction, StepId { kind, key }: &StepId) -> bool {
         StepKind::MigrateTo | StepKind::MigrateFrom => action.kind == PredictedKind::Migrate,
     };
     kind_matches && (action.node == key.node || action.from.as_ref() == Some(&key.node))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::testing::TestCluster;
-
-    /// The plans that are made until nothing is left to do.
-    fn count_plans(world: &TestCluster) -> usize {
-        let mut dry_run = DryRun::new(&world.spec, &world.state);
-        (1..100).find(|_| !dry_run.run_waves(usize::MAX)).expect("it ends")
-    }
-
-    #[test]
-    fn a_long_chain_is_planned_at_once() {
-        let names: Vec<String> = (10..60).map(|number| format!("r{number}")).collect();
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
-        let mut chain = TestCluster::new(&["n1", "n2"]);
-        chain.add_resources(&names);
-        names.windows(2).for_each(|pair| _ = chain.add_order(pair[0], pair[1]));
-        assert!(count_plans(&chain) <= 3);
-        let mut group = TestCluster::new(&["n1", "n2"]);
-        group.add_resources(&names).add_group("g", &names);
-        assert!(count_plans(&group) <= 3);
-    }
 }

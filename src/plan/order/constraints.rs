@@ -9,7 +9,8 @@
 use crate::Verdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, StepKind};
-use crate::order::intents::{ClaimDisposition, InstanceIntents, PredecessorIndex};
+use crate::order::intents::predecessors::PredecessorIndex;
+use crate::order::intents::{ClaimDisposition, InstanceIntents};
 use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;

@@ -13,6 +13,7 @@
 pub mod names;
 pub mod quirks;
 pub mod remote;
+pub mod scoring;
 pub mod sequence;
 pub mod tickets;
 pub mod transition;

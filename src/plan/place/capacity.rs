@@ -10,9 +10,10 @@
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
-use crate::place::placer::{ColocationWalk, Placer, add_scores};
+use crate::place::placer::Placer;
+use crate::place::placer::preferences::ColocationWalk;
 use crate::place::reservations::{CapacityAmounts, add_amounts};
-use crate::place::score::{ScoreSource, visit_score_parts};
+use crate::place::score::{ScoreSource, add_scores, visit_score_parts};
 use hafen_model::{Placement, Score};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,10 +1,13 @@
-//! Decides what should run where.
+//! Decides what should run where. `assign` runs these steps:
 //!
-//! Files, in reading order: `nodes`: which nodes may run anything · `instances`: the indexed problem · `ties`:
-//! colocations · `links`: order constraints · `score`: how well a node suits a resource · `placer` and `copies`: the
-//! choice of nodes · `pinned`: what stays where it is · `room`: capacity · `reservations`: the room that placed
-//! instances keep · `evictions`: when they give it up · `reasons`: why · `roles`: which copies are promoted · `needs`:
-//! takes back what lacks something it needs · `fencing`: which nodes to fence · `assign`: runs all these steps.
+//! 1. `context` indexes the spec and the state. `nodes` classifies the nodes; `colocations` and `order_edges` collect
+//!    the constraints.
+//! 2. `score` rates each node for each resource, with the parts from `file_sets`.
+//! 3. `placer` and `clones` choose the nodes, except for what is `pinned`. `promotion` chooses the roles, and `reasons`
+//!    says why.
+//! 4. `capacity` bans full nodes, `reservations` keep capacity for running instances, and `evictions` frees it.
+//! 5. `requirements` revokes placements that lack something they need.
+//! 6. `fencing` decides which nodes to fence.
 
 pub mod assign;
 pub mod capacity;

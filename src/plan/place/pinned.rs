@@ -11,8 +11,8 @@ use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{LiveClaim, PlanContext, ResourceInfo};
 use crate::place::nodes::FenceMethod;
-use crate::place::placer::{PlacedInstance, Placer, add_scores};
-use crate::place::score::{ScoreSource, has_other_eligible_node, sticky_node, visit_score_parts};
+use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::score::{ScoreSource, add_scores, has_other_eligible_node, sticky_node, visit_score_parts};
 use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Score};
 use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 

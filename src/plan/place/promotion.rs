@@ -9,10 +9,10 @@
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
-use crate::place::colocations::ColocationEdge;
 use crate::place::context::{PlacementUnit, PlanContext};
-use crate::place::placer::{ColocationWalk, PlacedInstance, Placer, PreferenceUse, add_scores, score_delta};
-use crate::place::score::{PromotionBan, ScoreSource};
+use crate::place::placer::preferences::{ColocationWalk, PreferenceUse};
+use crate::place::placer::{PlacedInstance, Placer};
+use crate::place::score::{PromotionBan, ScoreSource, add_scores, score_delta};
 use hafen_model::{
     BundlePart, Location, NodeDefinition, NodeId, QuorumLoss, ResourceId, Role, Score, ScoresOf, Strength, TargetRole,
 };
@@ -302,53 +302,6 @@ impl<'a> Placer<'_, 'a> {
                 sink(delta, ScoreSource::Dependant(colocation.name));
             }
         }
-    }
-}
-
-impl Placer<'_, '_> {
-    /// What a colocation of the promoted role adds for Pacemaker if it attracts.
-    ///
-    /// Where the primary runs counts only if the colocation is mandatory, or if there are fewer copies than nodes.
-    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave no
-    /// score; only a preview does the same.
-    pub fn attraction_to_primary(
-        &self,
-        colocation: &ColocationEdge<'_>,
-        node: NodeIdx,
-        is_satisfied: bool,
-        has_agent_score: bool,
-    ) -> Score {
-        let primary_is_clone = matches!(self.ctx.units[colocation.primary], PlacementUnit::Clone(_));
-        let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::NothingIsUnknown);
-        if colocation.score.is_infinite() {
-            if !is_satisfied {
-                return Score::NEVER;
-            }
-            return if may_promote && !primary_is_clone { Score::INFINITY } else { Score::ZERO };
-        }
-        let has_spare_nodes = match self.ctx.units[colocation.dependant] {
-            PlacementUnit::Clone(clone) => self.has_spare_nodes(clone),
-            PlacementUnit::Primitive(_) => false,
-        };
-        let direct_score = if is_satisfied && has_spare_nodes && may_promote { colocation.score } else { Score::ZERO };
-        if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
-    }
-
-    /// How well a node suits the primary, scaled by the colocation. Later members of a group count in full.
-    fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
-        let ctx = self.ctx;
-        let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {
-            (PlacementUnit::Primitive(_), Some(group)) => ctx.members(group),
-            (PlacementUnit::Primitive(_) | PlacementUnit::Clone(_), _) => vec![colocation.primary_resource],
-        };
-        let mut sum = Score::ZERO;
-        for (position, member) in members.into_iter().enumerate() {
-            let factor = if position == 0 { colocation.factor() } else { 1.0 };
-            if let Some(&score) = self.final_scores[ctx.unit_of_resource[member]].get(node) {
-                sum += self.scale_preference(score, factor);
-            }
-        }
-        sum
     }
 }
 

@@ -7,8 +7,8 @@
 use crate::index::{ColocationIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::{PlacementUnit, PlanContext};
-use crate::place::placer::{Placer, add_scores};
-use crate::place::score::ScoreSource;
+use crate::place::placer::Placer;
+use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::Score;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;

@@ -292,3 +292,16 @@ fn visit_failure_parts<'a>(
         }
     }
 }
+
+/// The sum of two scores for each node.
+pub fn add_scores(a: &NodeScores, b: &NodeScores) -> NodeScores {
+    a.iter().zip(b).map(|(a, b)| *a + *b).collect()
+}
+
+/// The addition that turns `before` into `after`.
+pub fn score_delta(before: Score, after: Score) -> Score {
+    if after.is_never() && !before.is_never() {
+        return Score::NEVER;
+    }
+    Score::new(i64::from(after.value()) - i64::from(before.value()))
+}

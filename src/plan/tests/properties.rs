@@ -10,7 +10,7 @@
 //! - Other names in the same order do not change the plan.
 //! - The contributions that `why` lists add up to the score that decides.
 
-use crate::explain::predict::DryRun;
+use crate::explain::dry_run::DryRun;
 use crate::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
 use crate::{StepKind, assign, order};
 use hafen_model::*;

@@ -9,27 +9,25 @@
 //!
 //! A copy of a group goes only to a node where every member may run.
 
-use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+mod existing;
+mod slots;
+
+use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::CapacityBans;
-use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
-use crate::place::placer::{ColocationFilter, PlacedInstance, Placer, add_scores};
+use crate::place::clones::existing::ExistingInstance;
+use crate::place::clones::slots::CloneSlots;
+use crate::place::context::PlanContext;
+use crate::place::placer::primaries::ColocationFilter;
+use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::{reason_for_leaving, reason_for_node};
-use crate::place::score::ScoreSource;
-use hafen_model::{Reason, Score};
+use crate::place::score::{ScoreSource, add_scores};
+use hafen_model::Score;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
 const REMOTE_HOST_PENALTY: i64 = 10_000;
-
-/// A copy that already has a node.
-struct ExistingInstance {
-    number: u32,
-    node: NodeIdx,
-    is_healthy: bool,
-    pinned_placement: Option<PlacedInstance>,
-}
 
 /// The scores by which the copies of a clone are distributed.
 struct CloneScores {
@@ -131,43 +129,6 @@ impl Placer<'_, '_> {
             return self.rescore_free_nodes(unit, slots.ban_taken_nodes(&scores.own));
         }
         scores.combined.clone()
-    }
-
-    /// Applies the colocations again for one more copy, because for Pacemaker a colocation that would leave no free node
-    /// does not count.
-    pub fn rescore_free_nodes(&mut self, unit: UnitIdx, free_node_scores: NodeScores) -> NodeScores {
-        let trace = self.trace.take();
-        let mut scores = self.combined_scores(unit, free_node_scores);
-        self.trace = trace;
-        for score in &mut scores {
-            if !self.ctx.score_allows_placement(*score) {
-                *score = Score::NEVER;
-            }
-        }
-        scores
-    }
-
-    /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
-    pub fn avoids_single_instance(&self, unit: UnitIdx) -> bool {
-        let units = &self.ctx.units;
-        let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
-        matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
-            && colocations.any(|colocation| {
-                colocation.score.is_never()
-                    && colocation.dependant_role.is_none()
-                    && matches!(units[colocation.primary], PlacementUnit::Clone(_))
-            })
-    }
-
-    /// Takes the promotion scores of these nodes out again. For Pacemaker, a node that runs a copy attracts no other.
-    pub fn remove_attraction(&self, clone: CloneIdx, nodes: impl Iterator<Item = NodeIdx>, scores: &mut NodeScores) {
-        let mut attraction = self.ctx.zero_scores();
-        self.add_promotion_scores(clone, &mut attraction);
-        for node in nodes {
-            if !attraction[node].is_infinite() {
-                scores[node] += -attraction[node];
-            }
-        }
     }
 
     /// Adds to the pinned copies in `instances` those that stay, those that move, and new ones.
@@ -401,185 +362,6 @@ impl Placer<'_, '_> {
         let candidates = ctx.nodes.indexes().filter(|node| ctx.nodes[*node].can_host_connection());
         candidates.min_by(|a, b| self.compare_nodes(*a, *b, &scores, None))
     }
-
-    /// Copies with a claim, or with an assignment but no claim yet. One entry per number.
-    fn existing_instances(&self, clone: CloneIdx) -> Vec<ExistingInstance> {
-        let ctx = self.ctx;
-        let clone_info = &ctx.clones[clone];
-        let mut existing: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
-        for &member in &clone_info.members {
-            for live_claim in &ctx.resources[member].claims {
-                let number = live_claim.key.instance.number.unwrap_or(0);
-                // The connection into a container on a remote node does not show where the copy is.
-                let is_remote_connection = Some(member) == clone_info.connection && spans_nodes(ctx, clone, live_claim);
-                if is_remote_connection || !clone_info.allows_number(number) {
-                    continue;
-                }
-                let instance = ExistingInstance {
-                    number,
-                    node: live_claim.node,
-                    is_healthy: ctx.nodes[live_claim.node].is_available() && !live_claim.is_ending(),
-                    pinned_placement: self.pinned_instance(clone, member, number, live_claim),
-                };
-                match existing.get_mut(&number) {
-                    Some(known) => known.merge(ctx, instance),
-                    None => {
-                        existing.insert(number, instance);
-                    }
-                }
-            }
-        }
-        self.add_assigned_instances(clone, &mut existing);
-        existing.into_values().collect()
-    }
-
-    /// The placement of a copy that must stay because of this claim of one of its members.
-    fn pinned_instance(
-        &self,
-        clone: CloneIdx,
-        member: ResourceIdx,
-        number: u32,
-        live_claim: &LiveClaim<'_>,
-    ) -> Option<PlacedInstance> {
-        let is_left_alone = !self.ctx.resources[member].is_managed || self.ctx.nodes[live_claim.node].in_maintenance;
-        let pinned = match self.pin_for_claim(member, live_claim) {
-            Some(pinned) => pinned,
-            None if is_left_alone => PlacedInstance::pinned_to_claim(live_claim, Reason::Unmanaged),
-            None => return None,
-        };
-        let running_members = self.pinned_running_members(clone, number, live_claim.node);
-        Some(PlacedInstance { number: Some(number), running_members, ..pinned })
-    }
-
-    /// How many members of a pinned copy run: those with a claim, and those that may still start.
-    fn pinned_running_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
-        let ctx = self.ctx;
-        let members = &ctx.clones[clone].members;
-        for (position, &member) in members.iter().enumerate() {
-            let has_claim = ctx.claims_of(member, Some(number)).iter().any(|live_claim| live_claim.node == node);
-            let may_start = ctx.resources[member].is_managed
-                && ctx.resources[member].stop_reason.is_none()
-                && ctx.score_allows_placement(self.base_scores[member].scores[node]);
-            if !has_claim && !may_start {
-                return position;
-            }
-        }
-        members.len()
-    }
-
-    /// Adds the copies without a claim that were stopped on their assigned node, as for a restart.
-    fn add_assigned_instances(&self, clone: CloneIdx, existing: &mut BTreeMap<u32, ExistingInstance>) {
-        let ctx = self.ctx;
-        let clone_info = &ctx.clones[clone];
-        let Some(&first_member) = clone_info.members.first() else { return };
-        let range_start = ctx.instance_id(first_member, None);
-        for (id, assignment) in
-            ctx.assignment.range(range_start..).take_while(|(id, _)| &id.resource == ctx.resources[first_member].id)
-        {
-            let (Some(number), Some(&node)) = (id.number, ctx.node_indexes.get(&assignment.to.node)) else { continue };
-            // A copy that never ran there may as well start elsewhere.
-            let has_run = ctx.stopped_at(first_member, node).is_some();
-            if has_run && ctx.nodes[node].is_available() && clone_info.allows_number(number) {
-                existing.entry(number).or_insert(ExistingInstance {
-                    number,
-                    node,
-                    is_healthy: false,
-                    pinned_placement: None,
-                });
-            }
-        }
-    }
-}
-
-/// How many copies each node can still take.
-struct CloneSlots {
-    free_by_node: IndexVec<NodeIdx, usize>,
-    taken_by_node: IndexVec<NodeIdx, usize>,
-    total_taken: usize,
-    /// How many nodes may have a copy.
-    eligible_count: usize,
-    max_instances: usize,
-}
-
-impl CloneSlots {
-    /// Gives slots to the nodes that `scores` allow, and takes those of the pinned copies.
-    fn new(placer: &Placer<'_, '_>, clone: CloneIdx, scores: &NodeScores, pinned_instances: &[PlacedInstance]) -> Self {
-        let clone_info = &placer.ctx.clones[clone];
-        let mut slots = Self {
-            free_by_node: IndexVec::filled(0, scores.len()),
-            taken_by_node: IndexVec::filled(0, scores.len()),
-            total_taken: 0,
-            eligible_count: 0,
-            max_instances: clone_info.max_instances,
-        };
-        for node in placer.allowed_nodes(scores) {
-            slots.free_by_node[node] = clone_info.max_per_node;
-            slots.eligible_count += 1;
-        }
-        for node in pinned_instances.iter().filter_map(|instance| instance.node) {
-            slots.take(node);
-        }
-        slots
-    }
-
-    /// Takes the free slots from the nodes that are not allowed.
-    fn retain_nodes(&mut self, is_allowed: impl Fn(NodeIdx) -> bool) {
-        for node in self.free_by_node.indexes() {
-            if self.free_by_node[node] > 0 && !is_allowed(node) {
-                self.free_by_node[node] = 0;
-                self.eligible_count -= 1;
-            }
-        }
-    }
-
-    fn eligible_node_count(&self) -> usize {
-        self.eligible_count
-    }
-
-    /// How many more copies can be placed.
-    fn remaining(&self) -> usize {
-        self.max_instances.saturating_sub(self.total_taken).min(self.free_by_node.iter().sum())
-    }
-
-    fn can_take(&self, node: NodeIdx) -> bool {
-        self.total_taken < self.max_instances && self.free_by_node[node] > 0
-    }
-
-    /// Whether a node has as many copies as an even distribution would give it.
-    fn has_fair_share(&self, node: NodeIdx) -> bool {
-        self.taken_by_node[node] >= (self.max_instances / self.eligible_count.max(1)).max(1)
-    }
-
-    fn free_nodes(&self) -> impl Iterator<Item = NodeIdx> {
-        self.free_by_node.indexes().filter(|node| self.free_by_node[*node] > 0)
-    }
-
-    /// The scores, with a ban on each node that has no free slot.
-    fn ban_taken_nodes(&self, scores: &NodeScores) -> NodeScores {
-        scores
-            .iter()
-            .zip(&self.free_by_node)
-            .map(|(score, free)| if *free > 0 { *score } else { Score::NEVER })
-            .collect()
-    }
-
-    fn take(&mut self, node: NodeIdx) {
-        self.free_by_node[node] = self.free_by_node[node].saturating_sub(1);
-        self.taken_by_node[node] += 1;
-        self.total_taken += 1;
-    }
-
-    /// The node for one more copy.
-    fn choose_node(
-        &self,
-        placer: &Placer<'_, '_>,
-        scores: &NodeScores,
-        current_node: Option<NodeIdx>,
-    ) -> Option<NodeIdx> {
-        let respects_bans = placer.ctx.quirks.has(Quirk::PerInstanceScores);
-        let candidates = self.free_nodes().filter(|node| !respects_bans || !scores[*node].is_never());
-        candidates.min_by(|a, b| placer.compare_nodes(*a, *b, scores, current_node))
-    }
 }
 
 /// Makes a container prefer cluster nodes, because no connection into it can be made from a remote node.
@@ -589,25 +371,4 @@ fn penalize_remote_hosts(ctx: &PlanContext<'_>, scores: &mut NodeScores) {
             scores[node] += Score::new(-REMOTE_HOST_PENALTY);
         }
     }
-}
-
-impl ExistingInstance {
-    /// Adds what another claim of the same copy shows. A pinned claim decides the node, else one on an available node.
-    fn merge(&mut self, ctx: &PlanContext<'_>, other: Self) {
-        let is_newly_pinned = other.pinned_placement.is_some() && self.pinned_placement.is_none();
-        if is_newly_pinned || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {
-            self.node = other.node;
-        }
-        if is_newly_pinned {
-            self.pinned_placement = other.pinned_placement;
-        }
-        self.is_healthy &= other.is_healthy;
-    }
-}
-
-/// Whether the copy that a claim belongs to also has a claim on another node.
-fn spans_nodes(ctx: &PlanContext<'_>, clone: CloneIdx, live_claim: &LiveClaim<'_>) -> bool {
-    let number = live_claim.key.instance.number;
-    let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, number));
-    claims.any(|other| other.node != live_claim.node)
 }

@@ -1,0 +1,197 @@
+//! Decides for each claim by itself whether it stays, stops, or is left alone.
+
+use crate::index::{NodeIdx, ResourceIdx};
+use crate::order::intents::migration::{
+    awaits_migration_check, cancel_ordered_migrations, may_migrate, waits_for_other_end,
+};
+use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::pacemaker::quirks::Quirk;
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::evictions::solve_placement;
+use crate::place::order_edges::OrderEdge;
+use crate::place::reasons::reason_for_leaving;
+use hafen_model::{InstanceId, MultipleActive, Reason};
+use hafen_state::Phase;
+use std::cell::OnceCell;
+use std::collections::BTreeSet;
+
+/// Where each instance would be assigned now. Computed only if an instance was found running where it is not assigned.
+type LazyPlacement = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
+
+pub(super) fn decide_dispositions<'a>(
+    ctx: &PlanContext<'a>,
+    orderings: &[OrderEdge],
+    intents: &mut InstanceIntents<'a>,
+) {
+    let placement = LazyPlacement::new();
+    for intent in &mut intents.instances {
+        let dispositions: Vec<ClaimDisposition> = intent
+            .claims
+            .iter()
+            .map(|(live_claim, _)| disposition_of(ctx, orderings, intent, live_claim, &placement))
+            .collect();
+        for ((_, slot), disposition) in intent.claims.iter_mut().zip(dispositions) {
+            *slot = disposition;
+        }
+        intent.migrates_live = may_migrate(ctx, intent);
+    }
+    if !ctx.quirks.has(Quirk::MigrationAsMove) {
+        cancel_ordered_migrations(ctx, orderings, intents);
+    }
+}
+
+/// Decides about one claim, without regard to what its instance depends on. The first rule that applies wins.
+fn disposition_of<'a>(
+    ctx: &PlanContext<'a>,
+    orderings: &[OrderEdge],
+    intent: &InstanceIntent<'a>,
+    live_claim: &LiveClaim<'a>,
+    placement: &LazyPlacement,
+) -> ClaimDisposition {
+    let claim = live_claim.claim;
+    let node_info = &ctx.nodes[live_claim.node];
+    if node_info.is_unclean() {
+        return ClaimDisposition::AwaitEvidence;
+    }
+    if let Some(reason) = reason_to_leave_alone(ctx, intent, live_claim) {
+        return ClaimDisposition::LeaveAlone(reason);
+    }
+    let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_reset);
+    let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
+    let resource_info = &ctx.resources[resource];
+    let is_multiply_active = ctx.is_multiply_active(resource);
+    if ctx.quirks.has(Quirk::MultipleActiveAsWhole)
+        && is_multiply_active
+        && resource_info.spec.multiple_active == MultipleActive::Block
+    {
+        return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
+    }
+    // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
+    if awaits_migration_check(ctx, intent) && claim.phase.is_migrating() {
+        return ClaimDisposition::Stay;
+    }
+    if claim.failure.is_some() || ctx.must_restart_container(resource, intent.id) || ends_with_its_node {
+        return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
+    }
+    if let Some(node) = ctx.drifted_node(resource) {
+        return ClaimDisposition::LeaveAlone(Reason::Drift { node: ctx.nodes[node].id.clone() });
+    }
+    if let Some(reason) = &resource_info.stop_reason {
+        return ClaimDisposition::Stop(reason.clone());
+    }
+    if let Some(target) = ctx.migration_target(resource) {
+        if intent.assigned.is_some_and(|(node, _)| node == target) {
+            return ClaimDisposition::Stay;
+        }
+        return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
+    }
+    // The claim on the other node is gone, so it is unknown how far the migration got.
+    if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationAsMove) {
+        return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
+    }
+    match resource_info.spec.multiple_active {
+        MultipleActive::StopStart | MultipleActive::StopOnly if is_multiply_active && !live_claim.is_ending() => {
+            return ClaimDisposition::Stop(Reason::MultipleActive);
+        }
+        // Pacemaker reports a restart even for the instance that it leaves running.
+        MultipleActive::StopUnexpected
+            if is_multiply_active && ctx.quirks.has(Quirk::MultipleActiveAsWhole) && !live_claim.is_ending() =>
+        {
+            return ClaimDisposition::Stop(Reason::MultipleActive);
+        }
+        MultipleActive::Block if is_multiply_active => return ClaimDisposition::LeaveAlone(Reason::MultipleActive),
+        MultipleActive::StopStart
+        | MultipleActive::StopOnly
+        | MultipleActive::Block
+        | MultipleActive::StopUnexpected => {}
+    }
+    let is_assigned_here = intent.assigned.is_some_and(|(node, _)| node == live_claim.node);
+    if !is_assigned_here {
+        if claim.found_by_probe
+            && claim.phase == Phase::Running
+            && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, placement)
+        {
+            return ClaimDisposition::Adopt;
+        }
+        if waits_for_other_end(ctx, intent, resource, live_claim) {
+            return ClaimDisposition::Stay;
+        }
+        return ClaimDisposition::Stop(stop_reason(ctx, intent, resource, live_claim));
+    }
+    // Wait for a reload that has begun, even if the definition in git changes meanwhile.
+    if claim.phase != Phase::Reloading
+        && !ctx.has_current_definition(resource, claim)
+        && !ctx.can_reload(resource, claim)
+    {
+        return ClaimDisposition::Stop(Reason::Changed);
+    }
+    if claim.phase == Phase::Stopping {
+        return ClaimDisposition::Stop(
+            intent.assigned.map_or(Reason::Removed, |(_, assigned)| assigned.reason.clone()),
+        );
+    }
+    ctx.file_set_restart_reason(resource, live_claim).map_or(ClaimDisposition::Stay, ClaimDisposition::Stop)
+}
+
+/// Why nothing may be done about a claim: only an operator can resolve its failure, or it is unmanaged.
+fn reason_to_leave_alone(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    live_claim: &LiveClaim<'_>,
+) -> Option<Reason> {
+    let node_info = &ctx.nodes[live_claim.node];
+    if let Some(failure) = &live_claim.claim.failure {
+        let is_fixed_by_container = node_info.remote_access.is_some_and(|access| access.is_reset)
+            || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
+        // If fencing could resolve the failure, the node would be unclean already.
+        if failure.blocked || (failure.fence && !is_fixed_by_container) {
+            return Some(ctx.blocked_reason(failure, live_claim.node));
+        }
+    }
+    let is_managed = match intent.resource {
+        Some(resource) => ctx.resources[resource].is_managed && !ctx.is_frozen_by_maintenance(resource),
+        None => !ctx.state.is_unmanaged_under(ctx.spec, &intent.id.resource, node_info.id),
+    };
+    if is_managed && !node_info.in_maintenance { None } else { Some(Reason::Unmanaged) }
+}
+
+/// Whether the leader is going to assign an instance to this node.
+fn would_be_placed_on(
+    ctx: &PlanContext<'_>,
+    orderings: &[OrderEdge],
+    id: &InstanceId,
+    node: NodeIdx,
+    placement: &LazyPlacement,
+) -> bool {
+    placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
+}
+
+fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<(InstanceId, NodeIdx)> {
+    let placer = solve_placement(ctx, orderings, None);
+    let mut placed = BTreeSet::new();
+    for (unit, instances) in placer.placements.iter_enumerated() {
+        let members = ctx.members_of_unit(unit);
+        for instance in instances.iter().flatten() {
+            let Some(node) = instance.node else { continue };
+            for &member in members.iter().take(instance.running_members) {
+                placed.insert((ctx.instance_id(member, instance.number), node));
+            }
+        }
+    }
+    placed
+}
+
+/// Why an instance stops on a node that it is not assigned to.
+fn stop_reason(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    resource: ResourceIdx,
+    live_claim: &LiveClaim<'_>,
+) -> Reason {
+    match (intent.assigned, reason_for_leaving(ctx, resource, live_claim.node)) {
+        (Some((_, assigned)), _) if assigned.reason != Reason::Placed => assigned.reason.clone(),
+        (None, Reason::BetterNode { .. }) if ctx.resources[resource].clone.is_some() => Reason::MultipleActive,
+        (None, Reason::BetterNode { .. }) => Reason::NoNode { why: "what it needs runs nowhere".into() },
+        (Some(_) | None, reason) => reason,
+    }
+}

@@ -1,0 +1,115 @@
+//! Decides whether an instance that moves can migrate live, and what waits after a migration.
+
+use crate::index::ResourceIdx;
+use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::pacemaker::quirks::Quirk;
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::order_edges::OrderEdge;
+use hafen_model::OrderStrength;
+use hafen_state::claims::migration::MIGRATION_LEVEL;
+
+/// Whether an instance can migrate live, apart from what it depends on.
+pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+    let [(live_claim, ClaimDisposition::Stop(_))] = intent.claims.as_slice() else { return false };
+    let Some((target, _)) = intent.assigned else { return false };
+    let Some(resource) = intent.resource else { return false };
+    let resource_info = &ctx.resources[resource];
+    if resource_info.stop_reason.is_some() || !ctx.is_migratable(resource, live_claim.claim, live_claim.node, target) {
+        return false;
+    }
+    let source_id = ctx.nodes[live_claim.node].id;
+    let target_id = ctx.nodes[target].id;
+    // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live`
+    // allows it.
+    let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
+    // `State::apply` grants a migration by the same rules.
+    let is_granted = ctx.state.feature_level >= MIGRATION_LEVEL
+        && !ctx.state.is_leased(target_id)
+        && !ctx.state.is_leased(source_id)
+        && is_trusted;
+    (is_granted || ctx.quirks.has(Quirk::MigrationAsMove))
+        && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)
+}
+
+/// Replaces a live migration by a stop and a start where a running cluster does not allow it. This is the case if the
+/// resource is ordered after another one that starts, stops or migrates too, or if a `Serialize` order binds it.
+pub(super) fn cancel_ordered_migrations(
+    ctx: &PlanContext<'_>,
+    orderings: &[OrderEdge],
+    intents: &mut InstanceIntents<'_>,
+) {
+    if !intents.instances.iter().any(|intent| intent.migrates_live) {
+        return;
+    }
+    for ordering in orderings {
+        if ordering.strength == OrderStrength::Serialize {
+            cancel_migration(intents, ordering.then);
+            cancel_migration(intents, ordering.first);
+        } else if intents.migrates_live(ordering.then)
+            && (intents.migrates_live(ordering.first) || !allows_migration(ctx, ordering, intents))
+        {
+            cancel_migration(intents, ordering.then);
+        }
+    }
+}
+
+fn cancel_migration(intents: &mut InstanceIntents<'_>, resource: ResourceIdx) {
+    for &instance in &intents.by_resource[resource] {
+        intents.instances[instance].migrates_live = false;
+    }
+}
+
+/// Whether the resource that an instance is ordered after allows it to migrate live. That resource must not move in
+/// another way, and of a clone no copies may stop while others start.
+pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
+    let has_quirk = ctx.quirks.has(Quirk::MigrationAsMove);
+    // A promoted copy that changes nodes cannot be on both ends of the migration, where the instance needs it.
+    if !has_quirk
+        && ordering.waits_for_promotion()
+        && ordering.is_stacked()
+        && promoted_role_moves(intents, ordering.first)
+    {
+        return false;
+    }
+    let mut predecessors = intents.of_resource(ordering.first);
+    if ctx.resources[ordering.first].clone.is_some() {
+        let any_stops = predecessors.clone().any(InstanceIntent::is_stopping);
+        let any_starts = predecessors.any(|first| first.start_node().is_some());
+        return !(any_stops && any_starts);
+    }
+    if has_quirk {
+        return !predecessors.any(|first| first.is_stopping() && first.start_node().is_some());
+    }
+    !predecessors.any(|first| first.is_stopping() || first.start_node().is_some())
+}
+
+/// Whether one copy of a resource loses the promoted role and another one gets it.
+fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> bool {
+    intents.of_resource(resource).any(|intent| intent.wants_promoted() && !intent.is_promoted())
+        && intents
+            .of_resource(resource)
+            .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.wants_promoted()))
+}
+
+/// Whether the source of a failed migration is about to report if the instance still runs there.
+pub(super) fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+    !ctx.quirks.has(Quirk::MigrationAsMove)
+        && intent.claims.iter().any(|(live_claim, _)| {
+            !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
+        })
+}
+
+/// Whether a running instance must wait before it leaves, because the other end of its last migration is still being
+/// cleaned up. Without the wait it could not migrate live and would have to be stopped.
+pub(super) fn waits_for_other_end(
+    ctx: &PlanContext<'_>,
+    intent: &InstanceIntent<'_>,
+    resource: ResourceIdx,
+    live_claim: &LiveClaim<'_>,
+) -> bool {
+    let mut other_claims = intent.claims.iter().map(|(other, _)| other).filter(|other| other.node != live_claim.node);
+    ctx.resources[resource].can_migrate_live(ctx)
+        && live_claim.claim.is_running()
+        && other_claims.clone().next().is_some()
+        && other_claims.all(LiveClaim::is_ending)
+}

@@ -1,0 +1,210 @@
+//! Decides for each claim whether it stays, stops, or is left alone, and then what follows for its dependants.
+//!
+//! Input: the [`PlanContext`] with the *committed* assignment, and the [`OrderEdge`]s. Output: one [`InstanceIntent`] per
+//! instance, with a [`ClaimDisposition`] per claim.
+//!
+//! Rules: a claim stays if it is on its assigned node, has the current parameters and has not failed. When an instance
+//! stops, the instances that require it stop too and start again afterwards. Missing knowledge stops nothing:
+//! dependants of a resource that is still being probed, is stuck, or has a claim on a lost node are left alone.
+//!
+//! Deliberately absent: the order of the actions (see `order`).
+
+mod dispositions;
+mod migration;
+pub mod predecessors;
+mod propagation;
+
+use crate::index::{IndexVec, InstanceIdx, NodeIdx, ResourceIdx};
+use crate::order::intents::dispositions::decide_dispositions;
+use crate::order::intents::propagation::propagate_stops;
+use crate::pacemaker::quirks::Quirk;
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::order_edges::OrderEdge;
+use hafen_model::{InstanceId, Reason, Role};
+use hafen_state::{AssignedPlacement, Phase};
+
+/// What is to happen to one instance.
+pub struct InstanceIntent<'a> {
+    pub id: &'a InstanceId,
+    /// None: the resource is not in the spec any more.
+    pub resource: Option<ResourceIdx>,
+    pub claims: Vec<(LiveClaim<'a>, ClaimDisposition)>,
+    pub assigned: Option<(NodeIdx, &'a AssignedPlacement)>,
+    /// Why it must be demoted: something that its promotion needs goes away.
+    pub demote_reason: Option<Reason>,
+    /// It moves by live migration.
+    pub migrates_live: bool,
+}
+
+/// What is to happen to one claim.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ClaimDisposition {
+    Stay,
+    Stop(Reason),
+    /// Left alone, for this reason.
+    LeaveAlone(Reason),
+    /// Found running on a node where it is not assigned yet. The leader will assign it there.
+    Adopt,
+    /// On an unclean node. Only evidence ends the claim.
+    AwaitEvidence,
+}
+
+/// All instances in order, and their indexes by resource.
+pub struct InstanceIntents<'a> {
+    pub instances: IndexVec<InstanceIdx, InstanceIntent<'a>>,
+    pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
+    /// Some node has not reported yet whether the resource runs there.
+    pub is_unprobed: IndexVec<ResourceIdx, bool>,
+}
+
+impl<'a> InstanceIntents<'a> {
+    /// The intents for the instances of one resource.
+    pub fn of_resource(&self, resource: ResourceIdx) -> impl Iterator<Item = &InstanceIntent<'a>> + Clone {
+        self.by_resource[resource].iter().map(|instance| &self.instances[*instance])
+    }
+
+    /// Whether an instance of the resource moves by live migration.
+    pub fn migrates_live(&self, resource: ResourceIdx) -> bool {
+        self.of_resource(resource).any(|intent| intent.migrates_live)
+    }
+}
+
+impl InstanceIntent<'_> {
+    /// Whether one of its claims has the promoted role.
+    pub fn is_promoted(&self) -> bool {
+        self.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted)
+    }
+
+    /// Whether it is assigned the promoted role, and may keep it.
+    pub fn wants_promoted(&self) -> bool {
+        self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
+    }
+
+    /// Whether the instance runs, in the promoted role if asked, and will go on doing so.
+    pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
+        self.claims.iter().any(|(live_claim, disposition)| {
+            let is_kept = match disposition {
+                ClaimDisposition::Stay | ClaimDisposition::Adopt | ClaimDisposition::LeaveAlone(_) => true,
+                ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence => false,
+            };
+            let claim = live_claim.claim;
+            let is_up = match claim.phase {
+                Phase::Running => true,
+                Phase::Promoting | Phase::Demoting => !needs_promoted,
+                Phase::Reloading | Phase::MigratingTo | Phase::MigratingFrom | Phase::Migrated => true,
+                // For Pacemaker, a start that has begun counts as done.
+                Phase::Starting => ctx.quirks.has(Quirk::NothingIsUnknown),
+                Phase::Stopping => false,
+            };
+            let is_left_alone = matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt);
+            let has_role =
+                !needs_promoted || (claim.role == Role::Promoted && (is_left_alone || self.wants_promoted()));
+            is_kept && is_up && has_role && claim.failure.is_none()
+        })
+    }
+
+    /// Whether one of its claims stops. A live migration does not count.
+    pub fn is_stopping(&self) -> bool {
+        !self.migrates_live
+            && self.claims.iter().any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_)))
+    }
+
+    /// Whether it goes on running, but loses the promoted role.
+    pub fn is_demoted(&self) -> bool {
+        !self.wants_promoted()
+            && self.claims.iter().any(|(live_claim, disposition)| {
+                *disposition == ClaimDisposition::Stay && live_claim.claim.role == Role::Promoted
+            })
+    }
+
+    /// The node on which it is to start, again or for the first time.
+    pub fn start_node(&self) -> Option<NodeIdx> {
+        let (node, _) = self.assigned?;
+        let stays_there = self.claims.iter().any(|(live_claim, disposition)| {
+            live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
+        });
+        if stays_there { None } else { Some(node) }
+    }
+
+    /// Whether it is unknown what becomes of one of its claims.
+    pub fn has_unknown_outcome(&self) -> bool {
+        self.claims.iter().any(|(_, disposition)| {
+            matches!(
+                disposition,
+                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::AwaitEvidence | ClaimDisposition::Adopt
+            )
+        })
+    }
+}
+
+/// Decides what is to happen to every instance that has a claim or an assignment.
+pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> InstanceIntents<'a> {
+    let mut intents = collect_intents(ctx);
+    decide_dispositions(ctx, orderings, &mut intents);
+    treat_renamed_as_probed(ctx, orderings, &mut intents);
+    propagate_stops(ctx, orderings, &mut intents);
+    intents
+}
+
+/// A renamed resource is not probed before it has stopped under its previous name. That stop is certain, so its
+/// dependants must stop first.
+fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    if orderings.is_empty() {
+        return;
+    }
+    for intent in intents.instances.iter().filter(|intent| intent.resource.is_none() && intent.is_stopping()) {
+        let new_name = ctx.state.renamed_to(ctx.spec, &intent.id.resource);
+        if let Some(&resource) = new_name.and_then(|name| ctx.resource_indexes.get(name)) {
+            intents.is_unprobed[resource] = false;
+        }
+    }
+}
+
+/// One intent for each instance with a claim or an assignment. All claims stay so far.
+fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
+    let mut instances: IndexVec<InstanceIdx, InstanceIntent<'a>> = IndexVec::default();
+
+    // Both lists are in order of instance, so that one walk merges them.
+    let claims = ctx.resources.iter_enumerated().flat_map(|(resource, resource_info)| {
+        resource_info.claims.iter().map(move |live_claim| (Some(resource), live_claim))
+    });
+    let mut claims: Vec<_> = claims.chain(ctx.orphan_claims.iter().map(|live_claim| (None, live_claim))).collect();
+    if !ctx.orphan_claims.is_empty() {
+        claims.sort_by_key(|(_, live_claim)| live_claim.key);
+    }
+    let mut claims = claims.into_iter().peekable();
+    let mut assignments = ctx.assignment.iter().peekable();
+    loop {
+        let (id, resource) = match (claims.peek(), assignments.peek()) {
+            (Some((resource, live_claim)), Some((id, _))) if live_claim.key.instance <= **id => {
+                (&live_claim.key.instance, *resource)
+            }
+            (Some((resource, live_claim)), None) => (&live_claim.key.instance, *resource),
+            (_, Some((id, _))) => (*id, ctx.resource_indexes.get(&id.resource).copied()),
+            (None, None) => break,
+        };
+        let mut intent = InstanceIntent {
+            id,
+            resource,
+            claims: Vec::new(),
+            assigned: None,
+            demote_reason: None,
+            migrates_live: false,
+        };
+        while let Some((_, live_claim)) = claims.next_if(|(_, live_claim)| &live_claim.key.instance == id) {
+            intent.claims.push((*live_claim, ClaimDisposition::Stay));
+        }
+        if let Some((_, assignment)) = assignments.next_if(|(other, _)| *other == id) {
+            intent.assigned = ctx.node_indexes.get(&assignment.to.node).map(|node| (*node, &assignment.to));
+        }
+        instances.push(intent);
+    }
+    let mut by_resource = IndexVec::filled(Vec::new(), ctx.resources.len());
+    for (instance, intent) in instances.iter_enumerated() {
+        if let Some(resource) = intent.resource {
+            by_resource[resource].push(instance);
+        }
+    }
+    let is_unprobed = ctx.resources.iter().map(|resource_info| !resource_info.unprobed_nodes.is_empty()).collect();
+    InstanceIntents { instances, by_resource, is_unprobed }
+}

@@ -1,0 +1,53 @@
+//! Finds the instances that an instance depends on by one order constraint.
+
+use crate::index::{InstanceIdx, NodeIdx};
+use crate::order::intents::InstanceIntents;
+use crate::place::order_edges::{InstancePairing, OrderEdge};
+use std::collections::BTreeMap;
+
+/// The instances of an order's `first`, by the instance of `then` that depends on them.
+pub struct PredecessorIndex<'l> {
+    pub ordering: &'l OrderEdge,
+    /// By node: the copies on it. Filled only for `InstancePairing::SameNode`.
+    by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>>,
+}
+
+impl<'l> PredecessorIndex<'l> {
+    pub fn new(ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
+        let mut by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>> = BTreeMap::new();
+        if ordering.pairing != InstancePairing::SameNode {
+            return Self { ordering, by_node };
+        }
+        for &first in &intents.by_resource[ordering.first] {
+            let intent = &intents.instances[first];
+            let claimed_nodes = intent.claims.iter().map(|(live_claim, _)| live_claim.node);
+            for node in claimed_nodes.chain(intent.assigned.map(|(node, _)| node)) {
+                let on_node = by_node.entry(node).or_default();
+                if on_node.last() != Some(&first) {
+                    on_node.push(first);
+                }
+            }
+        }
+        Self { ordering, by_node }
+    }
+
+    /// The instances of `first` that instance `then` on this node depends on, in order.
+    pub fn predecessors_of<'w>(
+        &'w self,
+        intents: &'w InstanceIntents<'_>,
+        then: InstanceIdx,
+        node: NodeIdx,
+    ) -> &'w [InstanceIdx] {
+        let candidates = &intents.by_resource[self.ordering.first];
+        match self.ordering.pairing {
+            InstancePairing::All => candidates,
+            InstancePairing::SameNode => self.by_node.get(&node).map_or(&[], Vec::as_slice),
+            InstancePairing::SameInstance => {
+                let number = intents.instances[then].id.number;
+                let start = candidates.partition_point(|first| intents.instances[*first].id.number < number);
+                let count = candidates[start..].partition_point(|first| intents.instances[*first].id.number == number);
+                &candidates[start..start + count]
+            }
+        }
+    }
+}

@@ -1,0 +1,278 @@
+//! Stops or demotes the instances whose requirements go away.
+
+use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
+use crate::order::intents::migration::allows_migration;
+use crate::order::intents::predecessors::PredecessorIndex;
+use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
+use crate::pacemaker::quirks::Quirk;
+use crate::place::context::PlanContext;
+use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use hafen_model::{OrderAction, OrderStrength, Reason, Role};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Stops or demotes the instances that need something that goes away, until nothing changes.
+pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    let mut requirements_by_first: BTreeMap<ResourceIdx, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
+    for alternatives in requirement_sets(orderings)
+        .into_iter()
+        .filter(|alternatives| alternatives.iter().all(|ordering| ordering.symmetric))
+    {
+        for ordering in &alternatives {
+            requirements_by_first.entry(ordering.first).or_default().push(alternatives.clone());
+        }
+    }
+    if ctx.quirks.has(Quirk::RestartPropagation) {
+        propagate_stop_orders(ctx, orderings, intents);
+    }
+    let mut nodes_by_connection: BTreeMap<ResourceIdx, Vec<NodeIdx>> = BTreeMap::new();
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
+        if let Some(connection) = node_info.remote_access.and_then(|access| access.connection) {
+            nodes_by_connection.entry(connection).or_default().push(node);
+        }
+    }
+    let required_resources: BTreeSet<ResourceIdx> =
+        requirements_by_first.keys().chain(nodes_by_connection.keys()).copied().collect();
+    let mut queue: Vec<ResourceIdx> = required_resources.iter().rev().copied().collect();
+    // An instance only ever changes from staying to stopping, so each resource is examined a limited number of times.
+    while let Some(first) = queue.pop() {
+        for alternatives in requirements_by_first.get(&first).into_iter().flatten() {
+            if propagate_requirement(ctx, alternatives, intents) && required_resources.contains(&alternatives[0].then) {
+                queue.push(alternatives[0].then);
+            }
+        }
+        for node in nodes_by_connection.get(&first).into_iter().flatten() {
+            queue.extend(
+                propagate_connection_stop(ctx, first, *node, intents)
+                    .into_iter()
+                    .filter(|resource| required_resources.contains(resource)),
+            );
+        }
+    }
+}
+
+/// Stops everything on a remote node before its connection stops. Returns the resources that changed.
+fn propagate_connection_stop(
+    ctx: &PlanContext<'_>,
+    connection: ResourceIdx,
+    node: NodeIdx,
+    intents: &mut InstanceIntents<'_>,
+) -> BTreeSet<ResourceIdx> {
+    let mut changed = BTreeSet::new();
+    // A guest moves with its container. If the container migrates live, it does not matter how the connection follows.
+    if ctx.resources[connection].container.is_some_and(|container| intents.migrates_live(container)) {
+        return changed;
+    }
+    // If the connection failed and is being restored, the resources on the remote node go on running.
+    let can_reconnect = ctx.resources[connection].container.is_none();
+    if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
+        return changed;
+    }
+    if !intents.of_resource(connection).any(InstanceIntent::is_stopping) {
+        return changed;
+    }
+    let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
+    for intent in &mut intents.instances {
+        for (live_claim, disposition) in &mut intent.claims {
+            if live_claim.node == node && *disposition == ClaimDisposition::Stay {
+                *disposition = ClaimDisposition::Stop(reason.clone());
+                changed.extend(intent.resource);
+            }
+        }
+    }
+    changed
+}
+
+/// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
+fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
+    for ordering in orderings {
+        let orders_two_stops = ordering.first_action == OrderAction::Stop && ordering.then_action == OrderAction::Stop;
+        if ordering.strength != OrderStrength::Required || !orders_two_stops {
+            continue;
+        }
+        let first_goes_down = intents
+            .of_resource(ordering.first)
+            .flat_map(|first| &first.claims)
+            .any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence));
+        if !first_goes_down {
+            continue;
+        }
+        for &then in &intents.by_resource[ordering.then] {
+            for (_, disposition) in &mut intents.instances[then].claims {
+                if *disposition == ClaimDisposition::Stay {
+                    *disposition =
+                        ClaimDisposition::Stop(Reason::Follows { other: ctx.resources[ordering.first].id.clone() });
+                }
+            }
+        }
+    }
+}
+
+/// Stops or demotes the instances for which none of these alternatives stays up. Returns whether anything changed.
+fn propagate_requirement(
+    ctx: &PlanContext<'_>,
+    alternatives: &[&OrderEdge],
+    intents: &mut InstanceIntents<'_>,
+) -> bool {
+    let Some(ordering) = alternatives.first() else { return false };
+    let gates_promotion = ordering.then_action == OrderAction::Promote;
+    let mut unsupported_claims = Vec::new();
+    let mut cancelled_migrations = Vec::new();
+    let mut supports: Option<Vec<RequirementSupport<'_>>> = None;
+    for &then in &intents.by_resource[ordering.then] {
+        let intent = &intents.instances[then];
+        if intent.migrates_live && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, intents)) {
+            cancelled_migrations.push(then);
+        }
+        if gates_promotion && intent.demote_reason.is_some() {
+            continue;
+        }
+        for (claim_index, (live_claim, disposition)) in intent.claims.iter().enumerate() {
+            if *disposition != ClaimDisposition::Stay || (gates_promotion && live_claim.claim.role != Role::Promoted) {
+                continue;
+            }
+            let supports = supports.get_or_insert_with(|| {
+                alternatives.iter().map(|ordering| RequirementSupport::new(ctx, ordering, intents)).collect()
+            });
+            // If the instance is leaving by migration, its new node counts. What it needs on the old node stays until
+            // it has left.
+            let mut node = live_claim.node;
+            if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove) {
+                node = ctx.migration_target(ordering.then).unwrap_or(node);
+            }
+            if !supports.iter().any(|support| support.is_supported(ctx, intents, then, node)) {
+                unsupported_claims.push((then, claim_index));
+            }
+        }
+    }
+    for then in &cancelled_migrations {
+        intents.instances[*then].migrates_live = false;
+    }
+    for (then, claim_index) in &unsupported_claims {
+        let reason = Reason::Follows { other: ctx.resources[ordering.first].id.clone() };
+        let intent = &mut intents.instances[*then];
+        if gates_promotion {
+            intent.demote_reason.get_or_insert(reason);
+        } else {
+            intent.claims[*claim_index].1 = ClaimDisposition::Stop(reason);
+        }
+    }
+    !unsupported_claims.is_empty() || !cancelled_migrations.is_empty()
+}
+
+/// Whether the `first` resource of an order goes on running for the instances of `then`. Computed once for all of these.
+struct RequirementSupport<'l> {
+    predecessors: PredecessorIndex<'l>,
+    needs_promoted: bool,
+    /// Some node has not reported yet whether `first` runs there.
+    is_unprobed: bool,
+    /// Covers all instances of `first`; None: each instance of `then` depends only on the ones that it is paired with.
+    shared_summary: Option<PredecessorSummary>,
+    /// If an uncloned resource needs a clone: the nodes on which a copy stops or, for Pacemaker, starts.
+    changing_nodes: BTreeSet<NodeIdx>,
+    clone_needs_clone: bool,
+}
+
+impl<'l> RequirementSupport<'l> {
+    fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
+        let predecessors = PredecessorIndex::new(ordering, intents);
+        let needs_promoted = ordering.waits_for_promotion();
+        let mut shared_summary = None;
+        if ordering.pairing == InstancePairing::All {
+            shared_summary =
+                Some(PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
+        }
+        let needs_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
+        let then_is_clone = ctx.resources[ordering.then].clone.is_some();
+        let mut changing_nodes = BTreeSet::new();
+        if needs_clone && !then_is_clone && !needs_promoted {
+            for first in intents.of_resource(ordering.first) {
+                if ctx.quirks.has(Quirk::RestartPropagation) {
+                    changing_nodes.extend(first.start_node());
+                } else if first.is_stopping() {
+                    changing_nodes.extend(first.claims.iter().map(|(live_claim, _)| live_claim.node));
+                }
+            }
+        }
+        let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::NothingIsUnknown);
+        let clone_needs_clone = needs_clone && then_is_clone;
+        Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
+    }
+
+    /// Whether instance `then` may go on running on this node.
+    fn is_supported(
+        &self,
+        ctx: &PlanContext<'_>,
+        intents: &InstanceIntents<'_>,
+        then: InstanceIdx,
+        node: NodeIdx,
+    ) -> bool {
+        let own_summary;
+        let summary = match &self.shared_summary {
+            Some(shared) => shared,
+            None => {
+                own_summary = PredecessorSummary::new(
+                    ctx,
+                    intents,
+                    self.predecessors.predecessors_of(intents, then, node),
+                    self.needs_promoted,
+                );
+                &own_summary
+            }
+        };
+        if (self.is_unprobed || summary.any_unknown) && !summary.any_stopping {
+            return true;
+        }
+        if let Some(min_instances) = self.predecessors.ordering.min_instances {
+            // Copies that are assigned but not running yet count too, so the dependants need not stop and wait for
+            // them.
+            return summary.up_or_assigned_count >= min_instances as usize;
+        }
+        // Without `interleave`, one copy that restarts restarts all dependants. For Pacemaker, a copy that
+        // only starts does so too.
+        let all_restart = self.clone_needs_clone && summary.any_restarting;
+        summary.any_stays_up && !all_restart && !self.changing_nodes.contains(&node)
+    }
+}
+
+/// What certain instances of `first` are about to do.
+#[derive(Default)]
+struct PredecessorSummary {
+    any_unknown: bool,
+    any_stopping: bool,
+    any_restarting: bool,
+    any_stays_up: bool,
+    up_or_assigned_count: usize,
+}
+
+impl PredecessorSummary {
+    fn new(
+        ctx: &PlanContext<'_>,
+        intents: &InstanceIntents<'_>,
+        predecessors: &[InstanceIdx],
+        needs_promoted: bool,
+    ) -> Self {
+        let mut summary = Self::default();
+        for &first in predecessors {
+            let intent = &intents.instances[first];
+            let stays_up = intent.stays_up(ctx, needs_promoted) || (intent.migrates_live && !needs_promoted);
+            // For Pacemaker, a stuck instance that failed does not run, and a lost node is gone.
+            summary.any_unknown |= intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::NothingIsUnknown);
+            summary.any_stopping |= intent.is_stopping() || (needs_promoted && intent.is_demoted());
+            summary.any_restarting |= is_restarting(ctx, intent, needs_promoted);
+            summary.any_stays_up |= stays_up;
+            summary.up_or_assigned_count += usize::from(stays_up || intent.assigned.is_some());
+        }
+        summary
+    }
+}
+
+/// Whether an instance restarts, as far as its dependants are concerned. For Pacemaker, a first start counts too.
+fn is_restarting(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>, needs_promoted: bool) -> bool {
+    if !ctx.quirks.has(Quirk::RestartPropagation) {
+        intent.is_stopping() && intent.assigned.is_some()
+    } else if needs_promoted {
+        intent.is_stopping() && intent.wants_promoted()
+    } else {
+        intent.start_node().is_some()
+    }
+}

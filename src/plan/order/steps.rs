@@ -1,0 +1,318 @@
+//! Turns the intent of each instance into steps, and orders the steps of one instance among themselves.
+
+use crate::Verdict;
+use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
+use crate::order::StepGraphBuilder;
+use crate::order::graph::StepKind;
+use crate::order::intents::ClaimDisposition;
+use crate::pacemaker::quirks::Quirk;
+use crate::place::context::LiveClaim;
+use crate::place::nodes::NodeAvailability;
+use crate::place::score::{ScoreSource, visit_score_parts};
+use hafen_model::{ActionKind, AgentRef, MultipleActive, Reason, Role};
+use hafen_state::{Claim, ClaimKey, FailureKind, Phase, SECTIONS_LEVEL};
+
+impl StepGraphBuilder<'_, '_> {
+    /// Adds the probes that are missing, and the steps of every instance.
+    pub(super) fn add_steps(&mut self) {
+        let ctx = self.ctx;
+        for resource in ctx.resources.indexes() {
+            for &node in ctx.resources[resource]
+                .unprobed_nodes
+                .iter()
+                .filter(|node| ctx.nodes[**node].availability == NodeAvailability::Online)
+            {
+                let key =
+                    ClaimKey { instance: ctx.representative_instance(resource), node: ctx.nodes[node].id.clone() };
+                let reason = Reason::NotProbed { node: key.node.clone() };
+                let probe = self.ensure_vertex(StepKind::Probe, key, reason, false);
+                self.probes_by_resource[resource].push((node, probe));
+            }
+        }
+        for instance in self.intents.instances.indexes() {
+            self.add_claim_steps(instance);
+            self.add_start_steps(instance);
+        }
+    }
+
+    fn add_claim_steps(&mut self, instance: InstanceIdx) {
+        let intents = self.intents;
+        for (live_claim, disposition) in &intents.instances[instance].claims {
+            match disposition {
+                ClaimDisposition::Stay
+                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase.is_migrating() =>
+                {
+                    self.continue_migration(instance, live_claim)
+                }
+                ClaimDisposition::Stay => self.add_steps_to_stay(instance, live_claim),
+                ClaimDisposition::Stop(reason)
+                    if !self.ctx.quirks.has(Quirk::MigrationAsMove) && intents.instances[instance].migrates_live =>
+                {
+                    self.add_migration_steps(instance, live_claim, reason);
+                }
+                ClaimDisposition::Stop(reason) => self.add_stop_steps(instance, live_claim, reason),
+                ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt | ClaimDisposition::AwaitEvidence => {}
+            }
+        }
+    }
+
+    /// Adds the steps of an instance that stays: what it has begun, a reload, or a change of its role.
+    fn add_steps_to_stay(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
+        let intent = &self.intents.instances[instance];
+        let is_promoted = live_claim.claim.role == Role::Promoted;
+        let phase = live_claim.claim.phase;
+        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+        // The definition changed, but the agent can take the change over with a reload. Plan nothing else until that is
+        // done.
+        let is_definition_changed =
+            intent.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
+        // Changed files wait for a change of the role, which may be a failover.
+        let must_reload_files = is_promoted == intent.wants_promoted()
+            && intent.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
+        if phase == Phase::Reloading || (phase == Phase::Running && (is_definition_changed || must_reload_files)) {
+            let has_file_set = intent.resource.is_some_and(|resource| self.ctx.resources[resource].file_set.is_some());
+            let reason = if has_file_set && !is_definition_changed { Reason::FilesChanged } else { Reason::Changed };
+            return self.add_step(StepKind::Reload, instance, live_claim.node, reason, phase == Phase::Reloading);
+        }
+        let demote_reason = intent.demote_reason.clone().unwrap_or_else(|| reason.clone());
+        if phase == Phase::Starting {
+            self.add_step(StepKind::Start, instance, live_claim.node, reason.clone(), true);
+        }
+        if phase == Phase::Demoting {
+            self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason.clone(), true);
+        }
+        if intent.wants_promoted() {
+            if !is_promoted || phase == Phase::Demoting {
+                self.add_step(StepKind::Promote, instance, live_claim.node, reason, phase == Phase::Promoting);
+            }
+        } else if phase == Phase::Promoting || (is_promoted && phase == Phase::Running) {
+            self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false);
+        }
+        // The instance is demoted because something that it needs goes away. Promote it again once that is back.
+        let must_repromote = intent.demote_reason.is_some()
+            && intent.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
+        if must_repromote {
+            self.add_step(StepKind::Promote, instance, live_claim.node, Reason::Placed, false);
+        }
+    }
+
+    fn add_stop_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
+        let claim = live_claim.claim;
+
+        match claim.phase {
+            Phase::Stopping => {
+                let retry_reason = self.pending_cleanup_failure(live_claim);
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), retry_reason.is_none());
+                if let Some(reason) = retry_reason
+                    && let Some(vertex) = self.stop_step_of(live_claim.key)
+                {
+                    self.block_step(vertex, Verdict::Blocked(reason));
+                }
+            }
+            Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading
+                if self.must_demote_before_stop(claim) =>
+            {
+                self.add_step(
+                    StepKind::Demote,
+                    instance,
+                    live_claim.node,
+                    reason.clone(),
+                    claim.phase == Phase::Demoting,
+                );
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
+            }
+            Phase::Starting
+            | Phase::Running
+            | Phase::Promoting
+            | Phase::Demoting
+            | Phase::MigratingTo
+            | Phase::Migrated
+            | Phase::Reloading => self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false),
+            // The instance may still arrive here. Stop it on the source node first, which ends the transfer.
+            Phase::MigratingFrom => {
+                self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
+                for (source, disposition) in
+                    self.intents.instances[instance].claims.iter().filter(|(other, _)| other.node != live_claim.node)
+                {
+                    self.wait_for_source(instance, StepKind::Stop, live_claim.node, source.node, Some(disposition));
+                }
+            }
+        }
+    }
+
+    fn must_demote_before_stop(&self, claim: &Claim) -> bool {
+        // The stop ends a failed claim anyway, so demote first only if the instance still runs.
+        let still_runs = claim
+            .failure
+            .as_ref()
+            .is_none_or(|failure| failure.action == ActionKind::Monitor && failure.kind != FailureKind::Died);
+        // The demotion of a systemd unit would be a restart, just before its stop.
+        let claimed_definition = self.ctx.state.definitions.get(&claim.definition);
+        let is_systemd_unit =
+            claimed_definition.is_some_and(|definition| matches!(definition.resource.agent, AgentRef::Systemd { .. }));
+        claim.may_be_promoted()
+            && still_runs
+            && (!is_systemd_unit || self.ctx.quirks.has(Quirk::IgnoresStartDefinition))
+    }
+
+    /// The failure to report while a failed cleanup after a migration waits for its next try.
+    fn pending_cleanup_failure(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
+        let state = self.ctx.state;
+        let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
+        let awaits_retry = live_claim.claim.is_migration_cleanup()
+            && record.retry_ms > state.now_ms
+            && !self.ctx.quirks.has(Quirk::MigrationAsMove);
+        if !awaits_retry || state.feature_level < SECTIONS_LEVEL {
+            return None;
+        }
+        let failure = live_claim.claim.failure.as_ref()?;
+        Some(Reason::FailedBlocked { what: failure.text.clone() })
+    }
+
+    /// Whether the instance is arriving on this node by live migration.
+    fn is_arriving(&self, instance: InstanceIdx, node: NodeIdx) -> bool {
+        let mut claims = self.intents.instances[instance].claims.iter();
+        claims.any(|(live_claim, _)| live_claim.node == node && live_claim.claim.phase == Phase::MigratingFrom)
+    }
+
+    /// Plans a live migration. If the target may not run the instance by now, plans nothing: the leader will choose
+    /// another node.
+    fn add_migration_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
+        let intent = &self.intents.instances[instance];
+        let (Some(resource), Some((target, assigned))) = (intent.resource, intent.assigned) else { return };
+        if !self.is_banned(resource, target) {
+            self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason.clone(), false);
+            self.add_step(StepKind::MigrateFrom, instance, target, assigned.reason.clone(), false);
+        }
+    }
+
+    /// Plans the next step for one end of a migration that is under way.
+    fn continue_migration(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
+        let intent = &self.intents.instances[instance];
+        let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
+        match live_claim.claim.phase {
+            Phase::MigratingTo => self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason, true),
+            Phase::MigratingFrom => {
+                let has_left = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
+                self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left);
+                let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
+                if !has_left && let Some(node) = source {
+                    self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
+                }
+            }
+            // The source waits for the target.
+            Phase::Migrated => {}
+            Phase::Starting
+            | Phase::Running
+            | Phase::Promoting
+            | Phase::Demoting
+            | Phase::Stopping
+            | Phase::Reloading => {}
+        }
+    }
+
+    /// Makes a step on the target of a migration wait for the source. If the source is silent, the instance may still
+    /// arrive until the source is proven off. If the source cannot stop the instance, an operator must resolve that
+    /// first.
+    fn wait_for_source(
+        &mut self,
+        instance: InstanceIdx,
+        kind: StepKind,
+        node: NodeIdx,
+        source: NodeIdx,
+        disposition: Option<&ClaimDisposition>,
+    ) {
+        let Some(vertex) = self.find_step(instance, &kind, node) else { return };
+        if self.ctx.nodes[source].availability != NodeAvailability::Online
+            || matches!(disposition, Some(ClaimDisposition::AwaitEvidence))
+        {
+            self.wait_for_fencing(source, vertex);
+        } else if let Some(ClaimDisposition::LeaveAlone(reason)) = disposition {
+            self.block_step(vertex, Verdict::Blocked(reason.clone()));
+        }
+    }
+
+    /// Adds the start on the assigned node, and the promotion there, unless the instance already runs.
+    fn add_start_steps(&mut self, instance: InstanceIdx) {
+        let intent = &self.intents.instances[instance];
+        // In a preview, plan a stop and a start; `transition` combines them into a migration.
+        if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
+            return;
+        }
+        let (Some(resource), Some((node, assigned))) = (intent.resource, intent.assigned) else { return };
+        let resource_info = &self.ctx.resources[resource];
+        let claim_on_target = intent.claims.iter().find(|(live_claim, _)| live_claim.node == node);
+        let should_start = match claim_on_target.map(|(_, disposition)| disposition) {
+            None => true,
+            Some(ClaimDisposition::Stop(Reason::MultipleActive)) => {
+                resource_info.spec.multiple_active != MultipleActive::StopOnly
+            }
+            Some(ClaimDisposition::Stop(_)) => true,
+            Some(
+                ClaimDisposition::Stay
+                | ClaimDisposition::LeaveAlone(_)
+                | ClaimDisposition::Adopt
+                | ClaimDisposition::AwaitEvidence,
+            ) => false,
+        };
+        // Do not start the instance while it stays on another node, or was found there.
+        let runs_elsewhere = intent.claims.iter().any(|(live_claim, disposition)| {
+            *disposition == ClaimDisposition::Adopt
+                || (live_claim.node != node && *disposition == ClaimDisposition::Stay)
+        });
+        if !should_start
+            || runs_elsewhere
+            || !resource_info.is_managed
+            || resource_info.stop_reason.is_some()
+            || self.is_banned(resource, node)
+        {
+            return;
+        }
+        self.add_step(StepKind::Start, instance, node, assigned.reason.clone(), false);
+        if assigned.role == Role::Promoted {
+            self.add_step(StepKind::Promote, instance, node, assigned.reason.clone(), false);
+        }
+    }
+
+    /// Whether the node may not run the resource by now. The assignment is then outdated, and the leader will make a
+    /// new one.
+    fn is_banned(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
+        let mut is_banned = !self.ctx.nodes[node].is_available();
+        visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {
+            let is_retry_due =
+                matches!(source, ScoreSource::StartFailed { retry_ms } if retry_ms <= self.ctx.state.now_ms);
+            is_banned |= scored_node == node
+                && delta.is_never()
+                && !is_retry_due
+                && !self.ctx.is_ban_waived(resource, scored_node, &source);
+        });
+        is_banned
+    }
+
+    /// Orders the steps of each instance among themselves.
+    pub(super) fn add_instance_edges(&mut self) {
+        for instance in self.steps_by_instance.indexes() {
+            for earlier in self.steps_by_instance[instance].clone() {
+                for later in self.steps_by_instance[instance].clone() {
+                    let earlier = &self.instance_steps[earlier];
+                    let later = &self.instance_steps[later];
+                    let is_same_node = earlier.node == later.node;
+                    let must_precede = match (&earlier.kind, &later.kind) {
+                        (StepKind::Demote, StepKind::Stop) => is_same_node,
+                        (StepKind::Start | StepKind::Demote, StepKind::Promote) => is_same_node,
+                        // An instance must stop on all nodes before it starts again.
+                        (StepKind::Stop, StepKind::Start) => true,
+                        (StepKind::MigrateTo, StepKind::MigrateFrom) => true,
+                        (StepKind::Stop, StepKind::Stop) => {
+                            !is_same_node && self.is_arriving(later.instance, later.node)
+                        }
+                        (_, _) => false,
+                    };
+                    if must_precede {
+                        self.add_required_edge(earlier.vertex, later.vertex);
+                    }
+                }
+            }
+        }
+    }
+}

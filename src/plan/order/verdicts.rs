@@ -1,0 +1,72 @@
+//! Sums up the steps and claims of each instance in one [`Verdict`].
+
+use crate::Verdict;
+use crate::index::NodeIdx;
+use crate::order::StepGraphBuilder;
+use crate::order::intents::{ClaimDisposition, InstanceIntent};
+use crate::place::fencing::unclean_node_verdict;
+use crate::place::nodes::NodeAvailability;
+use hafen_model::{InstanceId, Reason};
+use std::collections::BTreeMap;
+
+impl StepGraphBuilder<'_, '_> {
+    /// Gives each instance the verdict of its most advanced step, or else that of its claims.
+    pub(super) fn set_verdicts(&mut self) {
+        let mut verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
+        for intent in &self.intents.instances {
+            let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
+                ClaimDisposition::LeaveAlone(reason) => Some(Verdict::Blocked(reason.clone())),
+                ClaimDisposition::Adopt => Some(Verdict::Wait(Reason::Placed)),
+                ClaimDisposition::AwaitEvidence => Some(unclean_node_verdict(self.ctx, live_claim.node)),
+                ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
+            });
+            let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();
+            let idle_verdict = match intent.assigned {
+                Some((node, _)) if awaits_start => self.verdict_without_steps(intent, node),
+                Some(_) | None => Verdict::Keep,
+            };
+            verdicts.insert(intent.id.clone(), claim_verdict.unwrap_or(idle_verdict));
+        }
+        let mut step_verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
+        for step in &self.instance_steps {
+            let id = self.intents.instances[step.instance].id.clone();
+            let verdict = self.graph.verdict_of(step.vertex);
+            let is_better = step_verdicts.get(&id).is_none_or(|current| verdict_rank(&verdict) < verdict_rank(current));
+            if is_better {
+                step_verdicts.insert(id, verdict);
+            }
+        }
+        for (id, verdict) in step_verdicts {
+            let stays_blocked = matches!(verdicts.get(&id), Some(Verdict::Blocked(_)));
+            if !stays_blocked {
+                verdicts.insert(id, verdict);
+            }
+        }
+        self.graph.verdicts = verdicts;
+    }
+
+    /// Why an instance is assigned but has neither a claim nor a step: its assignment is about to change.
+    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> Verdict {
+        let node_info = &self.ctx.nodes[node];
+        let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
+        if !is_managed {
+            return Verdict::Blocked(Reason::Unmanaged);
+        }
+        match node_info.availability {
+            NodeAvailability::Online => Verdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
+            NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent => {
+                Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() })
+            }
+        }
+    }
+}
+
+/// Sorts the verdicts of one instance's steps. A step that can be done now says most about the instance.
+fn verdict_rank(verdict: &Verdict) -> u8 {
+    match verdict {
+        Verdict::Act => 0,
+        Verdict::Wait(_) => 1,
+        Verdict::Blocked(_) => 2,
+        Verdict::Keep => 3,
+    }
+}

@@ -1,0 +1,231 @@
+//! The computations that only `scoring: Pacemaker` needs. The placer calls them if it has the matching
+//! [`Quirk`](super::quirks::Quirk).
+//!
+//! They were derived from Pacemaker's results, by `make conformance-random`.
+
+use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
+use crate::place::colocations::ColocationEdge;
+use crate::place::context::{PlacementUnit, PlanContext};
+use crate::place::placer::Placer;
+use crate::place::placer::preferences::{ColocationWalk, PreferenceUse};
+use crate::place::placer::primaries::{ColocationFilter, ColocationPass};
+use hafen_model::{ResourceId, Score, Spec};
+
+/// Sorts the colocations of each unit into the order in which Pacemaker applies them.
+pub fn sort_colocations_by_name(
+    ctx: &PlanContext<'_>,
+    colocations: &IndexVec<ColocationIdx, ColocationEdge<'_>>,
+    primary_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    dependant_edges: &mut IndexVec<UnitIdx, Vec<ColocationIdx>>,
+) {
+    for edges in primary_edges {
+        edges.sort_by_key(|edge| {
+            let colocation = &colocations[*edge];
+            (colocation.priority_sort_key(ctx), name_sort_key(ctx, colocation))
+        });
+    }
+    for edges in dependant_edges {
+        edges.sort_by_key(|edge| {
+            let colocation = &colocations[*edge];
+            // What depends on a whole group counts after what depends on its first member.
+            let names @ [_, (primary_kind, _)] = name_sort_key(ctx, colocation);
+            (colocation.priority_sort_key(ctx), primary_kind == ResourceKind::Group, names)
+        });
+    }
+}
+
+/// The kinds of resources, in the order in which Pacemaker applies their colocations.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum ResourceKind {
+    PromotableClone,
+    Clone,
+    Group,
+    Primitive,
+}
+
+/// The kind and the name of the dependant, then those of the primary.
+fn name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
+    let names = match edge.name.and_then(|name| ctx.spec.colocations.get(name)) {
+        Some(colocation) => [&colocation.resource.resource, &colocation.with.resource],
+        None => [unit_name(ctx, edge.dependant), unit_name(ctx, edge.primary)],
+    };
+    names.map(|name| (resource_kind(ctx.spec, name), name.as_str()))
+}
+
+fn unit_name<'a>(ctx: &PlanContext<'a>, unit: UnitIdx) -> &'a ResourceId {
+    match ctx.units[unit] {
+        PlacementUnit::Clone(clone) => ctx.clones[clone].id,
+        PlacementUnit::Primitive(resource) => ctx.resources[resource].id,
+    }
+}
+
+fn resource_kind(spec: &Spec, name: &ResourceId) -> ResourceKind {
+    match spec.clones.get(name) {
+        Some(clone) if clone.promotable.is_some() => ResourceKind::PromotableClone,
+        Some(_) => ResourceKind::Clone,
+        None if spec.groups.contains_key(name) => ResourceKind::Group,
+        None => ResourceKind::Primitive,
+    }
+}
+
+/// For Pacemaker, strength does not matter, but the later members of a group come before advisory colocations.
+pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'static [ColocationPass] {
+    if let PlacementUnit::Primitive(resource) = ctx.units[unit]
+        && ctx.resources[resource].position_in_group == 0
+        && ctx.resources[resource].group.is_some_and(|group| ctx.members(group).len() > 1)
+    {
+        return &[
+            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Implied },
+            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Explicit },
+        ];
+    }
+    &[ColocationPass { primaries: ColocationFilter::All, dependants: ColocationFilter::All }]
+}
+
+/// Whether Pacemaker lets a colocation of the promoted role decide where the copies run. It avoids nodes where a copy
+/// could not be promoted, if it has the choice.
+pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation: &ColocationEdge<'_>) -> bool {
+    let primary_is_clone =
+        matches!(ctx.units[colocation.primary], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
+    colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone)
+}
+
+/// Rounds a scaled score. Of a score too small to survive that, Pacemaker keeps only whether the colocation attracts.
+pub fn round_scaled_score(score: Score, factor: f64) -> Score {
+    let rounded = (factor * f64::from(score.value())).round();
+    if score != Score::ZERO && rounded == 0.0 { Score::new(factor.signum() as i64) } else { Score::new(rounded as i64) }
+}
+
+impl Placer<'_, '_> {
+    /// What each copy of a cloned primary adds to its dependant's scores. None: the primary counts as a whole.
+    ///
+    /// The copies count in the order in which they were placed. A copy without a node counts against every node. For an
+    /// interleaved clone, only the copy on its best node counts.
+    pub fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Option<Vec<NodeScores>> {
+        let ctx = self.ctx;
+        let PlacementUnit::Clone(primary) = ctx.units[colocation.primary] else { return None };
+        if colocation.score.is_infinite() || colocation.primary_role.is_some() || colocation.node_label.is_some() {
+            return None;
+        }
+        let satisfying_nodes = self.nodes_satisfying(colocation);
+        let mut nodes = self.clone_node_order[colocation.primary].clone();
+        nodes.retain(|node| satisfying_nodes[*node]);
+        let mut unplaced_count = 0;
+        if matches!(ctx.units[colocation.dependant], PlacementUnit::Clone(clone) if ctx.clones[clone].spec.interleave) {
+            nodes = Vec::from_iter(nodes.into_iter().min_by(|a, b| self.compare_nodes(*a, *b, scores, None)));
+        } else if colocation.score > Score::ZERO {
+            unplaced_count = ctx.clones[primary].max_instances.saturating_sub(nodes.len());
+        }
+        let mut shares = Vec::new();
+        for node in nodes {
+            let mut deltas = ctx.zero_scores();
+            deltas[node] = colocation.score;
+            shares.push(deltas);
+        }
+        for _ in 0..unplaced_count {
+            shares.push(NodeScores::filled(-colocation.score, ctx.nodes.len()));
+        }
+        Some(shares)
+    }
+
+    /// What attracts the promoted role to each node: the positive preferences of the dependants.
+    pub fn promotion_attraction(&self, unit: UnitIdx) -> NodeScores {
+        let mut attraction = self.ctx.zero_scores();
+        for &edge in &self.dependant_edges[unit] {
+            let colocation = &self.colocations[edge];
+            if !self.passes_preferences(colocation) {
+                continue;
+            }
+            let mut preferences = self.ctx.zero_scores();
+            let mut walk = ColocationWalk::new(unit);
+            self.add_preferences(PreferenceUse::Ranking, colocation, colocation.factor(), &mut preferences, &mut walk);
+            for (sum, preference) in attraction.iter_mut().zip(preferences) {
+                *sum += preference.max(Score::ZERO);
+            }
+        }
+        attraction
+    }
+
+    /// Applies the colocations again for one more copy, because for Pacemaker a colocation that would leave no free node
+    /// does not count.
+    pub fn rescore_free_nodes(&mut self, unit: UnitIdx, free_node_scores: NodeScores) -> NodeScores {
+        let trace = self.trace.take();
+        let mut scores = self.combined_scores(unit, free_node_scores);
+        self.trace = trace;
+        for score in &mut scores {
+            if !self.ctx.score_allows_placement(*score) {
+                *score = Score::NEVER;
+            }
+        }
+        scores
+    }
+
+    /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
+    pub fn avoids_single_instance(&self, unit: UnitIdx) -> bool {
+        let units = &self.ctx.units;
+        let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
+        matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
+            && colocations.any(|colocation| {
+                colocation.score.is_never()
+                    && colocation.dependant_role.is_none()
+                    && matches!(units[colocation.primary], PlacementUnit::Clone(_))
+            })
+    }
+
+    /// Takes the promotion scores of these nodes out again. For Pacemaker, a node that runs a copy attracts no other.
+    pub fn remove_attraction(&self, clone: CloneIdx, nodes: impl Iterator<Item = NodeIdx>, scores: &mut NodeScores) {
+        let mut attraction = self.ctx.zero_scores();
+        self.add_promotion_scores(clone, &mut attraction);
+        for node in nodes {
+            if !attraction[node].is_infinite() {
+                scores[node] += -attraction[node];
+            }
+        }
+    }
+
+    /// What a colocation of the promoted role adds for Pacemaker if it attracts.
+    ///
+    /// Where the primary runs counts only if the colocation is mandatory, or if there are fewer copies than nodes.
+    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave no
+    /// score; only a preview does the same.
+    pub fn attraction_to_primary(
+        &self,
+        colocation: &ColocationEdge<'_>,
+        node: NodeIdx,
+        is_satisfied: bool,
+        has_agent_score: bool,
+    ) -> Score {
+        let primary_is_clone = matches!(self.ctx.units[colocation.primary], PlacementUnit::Clone(_));
+        let may_promote = has_agent_score || self.ctx.quirks.has(Quirk::NothingIsUnknown);
+        if colocation.score.is_infinite() {
+            if !is_satisfied {
+                return Score::NEVER;
+            }
+            return if may_promote && !primary_is_clone { Score::INFINITY } else { Score::ZERO };
+        }
+        let has_spare_nodes = match self.ctx.units[colocation.dependant] {
+            PlacementUnit::Clone(clone) => self.has_spare_nodes(clone),
+            PlacementUnit::Primitive(_) => false,
+        };
+        let direct_score = if is_satisfied && has_spare_nodes && may_promote { colocation.score } else { Score::ZERO };
+        if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
+    }
+
+    /// How well a node suits the primary, scaled by the colocation. Later members of a group count in full.
+    fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
+        let ctx = self.ctx;
+        let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {
+            (PlacementUnit::Primitive(_), Some(group)) => ctx.members(group),
+            (PlacementUnit::Primitive(_) | PlacementUnit::Clone(_), _) => vec![colocation.primary_resource],
+        };
+        let mut sum = Score::ZERO;
+        for (position, member) in members.into_iter().enumerate() {
+            let factor = if position == 0 { colocation.factor() } else { 1.0 };
+            if let Some(&score) = self.final_scores[ctx.unit_of_resource[member]].get(node) {
+                sum += self.scale_preference(score, factor);
+            }
+        }
+        sum
+    }
+}

@@ -1,0 +1,126 @@
+//! Finds the copies of a clone that already have a node, and which of them must stay there.
+
+use crate::index::{CloneIdx, NodeIdx, ResourceIdx};
+use crate::place::context::{LiveClaim, PlanContext};
+use crate::place::placer::{PlacedInstance, Placer};
+use hafen_model::Reason;
+use std::collections::BTreeMap;
+
+/// A copy that already has a node.
+pub(super) struct ExistingInstance {
+    pub number: u32,
+    pub node: NodeIdx,
+    pub is_healthy: bool,
+    pub pinned_placement: Option<PlacedInstance>,
+}
+
+impl ExistingInstance {
+    /// Adds what another claim of the same copy shows. A pinned claim decides the node, else one on an available node.
+    fn merge(&mut self, ctx: &PlanContext<'_>, other: Self) {
+        let is_newly_pinned = other.pinned_placement.is_some() && self.pinned_placement.is_none();
+        if is_newly_pinned || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {
+            self.node = other.node;
+        }
+        if is_newly_pinned {
+            self.pinned_placement = other.pinned_placement;
+        }
+        self.is_healthy &= other.is_healthy;
+    }
+}
+
+impl Placer<'_, '_> {
+    /// Copies with a claim, or with an assignment but no claim yet. One entry per number.
+    pub(super) fn existing_instances(&self, clone: CloneIdx) -> Vec<ExistingInstance> {
+        let ctx = self.ctx;
+        let clone_info = &ctx.clones[clone];
+        let mut existing: BTreeMap<u32, ExistingInstance> = BTreeMap::new();
+        for &member in &clone_info.members {
+            for live_claim in &ctx.resources[member].claims {
+                let number = live_claim.key.instance.number.unwrap_or(0);
+                // The connection into a container on a remote node does not show where the copy is.
+                let is_remote_connection = Some(member) == clone_info.connection && spans_nodes(ctx, clone, live_claim);
+                if is_remote_connection || !clone_info.allows_number(number) {
+                    continue;
+                }
+                let instance = ExistingInstance {
+                    number,
+                    node: live_claim.node,
+                    is_healthy: ctx.nodes[live_claim.node].is_available() && !live_claim.is_ending(),
+                    pinned_placement: self.pinned_instance(clone, member, number, live_claim),
+                };
+                match existing.get_mut(&number) {
+                    Some(known) => known.merge(ctx, instance),
+                    None => {
+                        existing.insert(number, instance);
+                    }
+                }
+            }
+        }
+        self.add_assigned_instances(clone, &mut existing);
+        existing.into_values().collect()
+    }
+
+    /// The placement of a copy that must stay because of this claim of one of its members.
+    fn pinned_instance(
+        &self,
+        clone: CloneIdx,
+        member: ResourceIdx,
+        number: u32,
+        live_claim: &LiveClaim<'_>,
+    ) -> Option<PlacedInstance> {
+        let is_left_alone = !self.ctx.resources[member].is_managed || self.ctx.nodes[live_claim.node].in_maintenance;
+        let pinned = match self.pin_for_claim(member, live_claim) {
+            Some(pinned) => pinned,
+            None if is_left_alone => PlacedInstance::pinned_to_claim(live_claim, Reason::Unmanaged),
+            None => return None,
+        };
+        let running_members = self.pinned_running_members(clone, number, live_claim.node);
+        Some(PlacedInstance { number: Some(number), running_members, ..pinned })
+    }
+
+    /// How many members of a pinned copy run: those with a claim, and those that may still start.
+    fn pinned_running_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
+        let ctx = self.ctx;
+        let members = &ctx.clones[clone].members;
+        for (position, &member) in members.iter().enumerate() {
+            let has_claim = ctx.claims_of(member, Some(number)).iter().any(|live_claim| live_claim.node == node);
+            let may_start = ctx.resources[member].is_managed
+                && ctx.resources[member].stop_reason.is_none()
+                && ctx.score_allows_placement(self.base_scores[member].scores[node]);
+            if !has_claim && !may_start {
+                return position;
+            }
+        }
+        members.len()
+    }
+
+    /// Adds the copies without a claim that were stopped on their assigned node, as for a restart.
+    fn add_assigned_instances(&self, clone: CloneIdx, existing: &mut BTreeMap<u32, ExistingInstance>) {
+        let ctx = self.ctx;
+        let clone_info = &ctx.clones[clone];
+        let Some(&first_member) = clone_info.members.first() else { return };
+        let range_start = ctx.instance_id(first_member, None);
+        for (id, assignment) in
+            ctx.assignment.range(range_start..).take_while(|(id, _)| &id.resource == ctx.resources[first_member].id)
+        {
+            let (Some(number), Some(&node)) = (id.number, ctx.node_indexes.get(&assignment.to.node)) else { continue };
+            // A copy that never ran there may as well start elsewhere.
+            let has_run = ctx.stopped_at(first_member, node).is_some();
+            if has_run && ctx.nodes[node].is_available() && clone_info.allows_number(number) {
+                existing.entry(number).or_insert(ExistingInstance {
+                    number,
+                    node,
+                    is_healthy: false,
+                    pinned_placement: None,
+                });
+            }
+        }
+    }
+}
+
+/// Whether the copy that a claim belongs to also has a claim on another node.
+fn spans_nodes(ctx: &PlanContext<'_>, clone: CloneIdx, live_claim: &LiveClaim<'_>) -> bool {
+    let number = live_claim.key.instance.number;
+    let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, number));
+    claims.any(|other| other.node != live_claim.node)
+}

@@ -1,0 +1,380 @@
+//! Chooses a node for every unit.
+//!
+//! Input: the [`PlanContext`]. Output: for every unit its [`PlacedInstance`]s: node, role and reason.
+//!
+//! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with. Equal
+//! ones follow the order of their documents, then their names. A unit's own scores are combined with those of its
+//! `primaries`, the `preferences` of its dependants, and capacity.
+//!
+//! Choice of node: highest score, fewest instances, current node, name. A running instance stays where it is if no other
+//! node has a higher score and its own score is positive.
+//!
+//! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per copy (see
+//! `explain`).
+
+pub mod preferences;
+pub mod primaries;
+pub mod trace;
+
+use crate::index::{CloneIdx, ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
+use crate::pacemaker::scoring::sort_colocations_by_name;
+use crate::place::capacity::CapacityBans;
+use crate::place::colocations::ColocationEdge;
+use crate::place::context::{LiveClaim, PlacementUnit, PlanContext};
+use crate::place::placer::trace::ScoreTrace;
+use crate::place::reservations::{CapacityAmounts, Reservations, add_amounts};
+use crate::place::score::{BaseScores, ScoreSource, add_scores, base_scores};
+use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
+use std::cmp::{Ordering, Reverse};
+use std::collections::BTreeMap;
+
+/// One copy of a unit: an instance of each of its members.
+#[derive(Debug, Clone)]
+pub struct PlacedInstance {
+    /// None: the unit is not a clone.
+    pub number: Option<u32>,
+    pub node: Option<NodeIdx>,
+    /// How many of the unit's members run there, counted from the first.
+    pub running_members: usize,
+    pub is_promoted: bool,
+    pub reason: Reason,
+    /// The copy stays as it is: it is unmanaged, blocked, or on a node that cannot be proven off.
+    pub is_pinned: bool,
+    /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
+    pub connection_node: Option<NodeIdx>,
+}
+
+impl PlacedInstance {
+    pub fn unplaced(number: Option<u32>, reason: Reason) -> Self {
+        Self {
+            number,
+            node: None,
+            running_members: 0,
+            is_promoted: false,
+            reason,
+            is_pinned: false,
+            connection_node: None,
+        }
+    }
+
+    /// An unpromoted copy of which only the first member runs.
+    pub fn on_node(number: Option<u32>, node: NodeIdx, reason: Reason) -> Self {
+        Self { node: Some(node), running_members: 1, ..Self::unplaced(number, reason) }
+    }
+
+    /// The instance of a primitive that stays as it is.
+    pub fn pinned(node: Option<NodeIdx>, reason: Reason) -> Self {
+        Self { node, running_members: 1, is_pinned: true, ..Self::unplaced(None, reason) }
+    }
+
+    /// A copy that stays on the node of this claim, in the claim's role.
+    pub fn pinned_to_claim(live_claim: &LiveClaim<'_>, reason: Reason) -> Self {
+        Self {
+            number: live_claim.key.instance.number,
+            is_promoted: live_claim.claim.role == Role::Promoted,
+            ..Self::pinned(Some(live_claim.node), reason)
+        }
+    }
+}
+
+/// One placement in progress.
+pub struct Placer<'w, 'a> {
+    pub ctx: &'w PlanContext<'a>,
+    pub base_scores: IndexVec<ResourceIdx, BaseScores>,
+    pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
+    /// The colocations in which a unit is the dependant, in the order in which they apply.
+    pub primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    /// The colocations in which a unit is the primary, in the order in which they apply.
+    pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
+    /// How many of a unit's `primary_edges`, from the first, no longer wait for another unit to be placed.
+    resolved_edge_count: IndexVec<UnitIdx, usize>,
+    /// None: the unit is not placed yet.
+    pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,
+    /// The nodes of a clone's copies, in the order in which they were chosen.
+    pub clone_node_order: IndexVec<UnitIdx, Vec<NodeIdx>>,
+    /// The scores with which a unit was placed. Empty: it was not placed by its scores.
+    pub final_scores: IndexVec<UnitIdx, NodeScores>,
+    /// How many instances each node has got so far.
+    pub instance_counts: IndexVec<NodeIdx, u32>,
+    pub used_capacity: IndexVec<NodeIdx, CapacityAmounts<'a>>,
+    pub reservations: Reservations<'a>,
+    /// The units with an instance that has no node, and the nodes that would take it if they had room.
+    pub lacking_capacity: BTreeMap<UnitIdx, Vec<NodeIdx>>,
+    /// The emptiest node, if no node has room for a unit together with everything that must run with it.
+    pub emptiest_node: Option<NodeIdx>,
+    /// Set only for `explain`.
+    pub trace: Option<ScoreTrace<'a>>,
+}
+
+impl<'w, 'a> Placer<'w, 'a> {
+    pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
+        let unit_count = ctx.units.len();
+        let colocations = ctx.colocation_edges();
+        let mut primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>> = IndexVec::filled(Vec::new(), unit_count);
+        let mut dependant_edges = primary_edges.clone();
+        for (edge, colocation) in colocations.iter_enumerated() {
+            primary_edges[colocation.dependant].push(edge);
+            dependant_edges[colocation.primary].push(edge);
+        }
+        if ctx.quirks.has(Quirk::ColocationsByName) {
+            sort_colocations_by_name(ctx, &colocations, &mut primary_edges, &mut dependant_edges);
+        } else {
+            for edges in primary_edges.iter_mut().chain(&mut dependant_edges) {
+                edges.sort_by_key(|edge| colocations[*edge].strength_sort_key(ctx));
+            }
+        }
+        Self {
+            ctx,
+            base_scores: ctx.resources.indexes().map(|resource| base_scores(ctx, resource)).collect(),
+            colocations,
+            primary_edges,
+            dependant_edges,
+            resolved_edge_count: IndexVec::filled(0, unit_count),
+            placements: IndexVec::filled(None, unit_count),
+            clone_node_order: IndexVec::filled(Vec::new(), unit_count),
+            final_scores: IndexVec::filled(NodeScores::default(), unit_count),
+            instance_counts: IndexVec::filled(0, ctx.nodes.len()),
+            used_capacity: IndexVec::filled(BTreeMap::new(), ctx.nodes.len()),
+            reservations: Reservations::default(),
+            lacking_capacity: BTreeMap::new(),
+            emptiest_node: None,
+            trace: traced_unit.map(ScoreTrace::new),
+        }
+    }
+
+    /// Places every unit. Connections come first, because a remote node is usable only if its connection runs.
+    pub fn place_all(&mut self) {
+        self.place_connections();
+        self.place_units(self.ctx.units.indexes().collect());
+    }
+
+    /// Places only the connections to remote nodes, and the units that these are colocated with.
+    pub fn place_connections(&mut self) {
+        let connections = self.ctx.nodes.iter().filter_map(|node_info| node_info.remote_access?.connection);
+        self.place_units(connections.map(|resource| self.ctx.unit_of_resource[resource]).collect());
+    }
+
+    /// Places these units, each after the units that it is colocated with.
+    ///
+    /// Uses a stack of its own, so that a long chain of colocations cannot overflow the call stack.
+    fn place_units(&mut self, mut units: Vec<UnitIdx>) {
+        let ctx = self.ctx;
+        units.retain(|unit| self.placements[*unit].is_none());
+        if units.is_empty() {
+            return;
+        }
+        units.sort_by_cached_key(|unit| {
+            let first_member = self.ctx.first_member_of_unit(*unit);
+            (
+                Reverse(first_member.map(|first_member| ctx.priority(first_member))),
+                self.capacity_sort_key(*unit),
+                ctx.document_rank(*unit),
+                first_member,
+            )
+        });
+        let mut visited = IndexVec::filled(false, ctx.units.len());
+        let mut stack = Vec::new();
+        for unit in units {
+            stack.push(unit);
+            while let Some(&current_unit) = stack.last() {
+                visited[current_unit] = true;
+                let prerequisite = self.next_prerequisite(current_unit, &visited);
+                if self.placements[current_unit].is_some() {
+                    stack.pop();
+                } else if let Some(prerequisite) = prerequisite {
+                    stack.push(prerequisite);
+                } else {
+                    self.place_unit(current_unit);
+                    stack.pop();
+                }
+            }
+        }
+    }
+
+    fn place_unit(&mut self, unit: UnitIdx) {
+        self.reservations.release(self.ctx, unit);
+        let instances = match self.ctx.units[unit] {
+            PlacementUnit::Primitive(resource) => vec![self.place_primitive(unit, resource)],
+            PlacementUnit::Clone(clone) => self.place_clone(unit, clone),
+        };
+        self.placements[unit] = Some(instances);
+        self.choose_roles(unit);
+    }
+
+    /// Finds a unit that must be placed before this one: a unit that it is colocated with, or another member of that
+    /// unit's group.
+    fn next_prerequisite(&mut self, unit: UnitIdx, visited: &IndexVec<UnitIdx, bool>) -> Option<UnitIdx> {
+        let ctx = self.ctx;
+        let own_group = ctx.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
+        while let Some(&edge) = self.primary_edges[unit].get(self.resolved_edge_count[unit]) {
+            let prerequisite = self.first_unvisited_unit(self.colocations[edge].primary, own_group, visited);
+            if prerequisite.is_some() {
+                return prerequisite;
+            }
+            self.resolved_edge_count[unit] += 1;
+        }
+        None
+    }
+
+    /// The primary itself or, if it belongs to another group than its dependant, the first such member of that group.
+    fn first_unvisited_unit(
+        &self,
+        primary: UnitIdx,
+        dependant_group: Option<&ResourceId>,
+        visited: &IndexVec<UnitIdx, bool>,
+    ) -> Option<UnitIdx> {
+        let ctx = self.ctx;
+        if let PlacementUnit::Primitive(resource) = ctx.units[primary]
+            && let Some(group) = ctx.resources[resource].group
+            && dependant_group != Some(group)
+        {
+            let members: Vec<UnitIdx> =
+                ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
+            // While a group is being placed, nothing waits for it. Otherwise its last member would be placed first.
+            if members.iter().any(|member| visited[*member] && self.placements[*member].is_none()) {
+                return None;
+            }
+            return members.into_iter().find(|member| !visited[*member]);
+        }
+        if visited[primary] { None } else { Some(primary) }
+    }
+
+    fn place_primitive(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
+        let instance = match self.pinned_placement(resource) {
+            Some(pinned) => pinned,
+            None => self.place_by_scores(unit, resource),
+        };
+        if let Some(node) = instance.node {
+            self.account_instance(resource, node);
+        }
+        instance
+    }
+
+    fn place_by_scores(&mut self, unit: UnitIdx, resource: ResourceIdx) -> PlacedInstance {
+        let resource_info = &self.ctx.resources[resource];
+        if let Some(reason) = &resource_info.stop_reason {
+            return PlacedInstance::unplaced(None, reason.clone());
+        }
+        if self.ctx.is_multiply_active(resource) && resource_info.spec.multiple_active == MultipleActive::StopOnly {
+            return PlacedInstance::unplaced(None, Reason::MultipleActive);
+        }
+        let own_scores =
+            self.scores_without_waived_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
+        let (own_scores, current_node) = self.stick_to_current_node(unit, resource, own_scores);
+        let mut scores = self.combined_scores(unit, own_scores);
+        let mut chosen_node = self.choose_node(&scores, current_node);
+        if chosen_node.is_none()
+            && let Some(retry_scores) = self.base_scores[resource].retry_scores.clone()
+        {
+            // No other node is left, so retry on the nodes where an earlier start failed.
+            scores = self.combined_scores(unit, retry_scores);
+            chosen_node = self.choose_node(&scores, current_node);
+        }
+        if let Some(node) = chosen_node {
+            return PlacedInstance::on_node(None, node, self.placement_reason(resource, node));
+        }
+        self.pin_until_migration_retry(resource)
+            .unwrap_or_else(|| PlacedInstance::unplaced(None, self.unplaced_reason(unit, resource)))
+    }
+
+    /// Adds the effects of colocations, and then of capacity, to a unit's own scores.
+    pub fn combined_scores(&mut self, unit: UnitIdx, own_scores: NodeScores) -> NodeScores {
+        let mut scores = own_scores;
+        for pass in self.colocation_passes(unit) {
+            scores = self.add_primary_scores(unit, scores, pass.primaries);
+            scores = self.add_dependant_scores(unit, scores, pass.dependants);
+        }
+        self.emptiest_node = None;
+        // A clone checks the capacity for each copy later, in `choose_node_for_instance`.
+        if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {
+            let CapacityBans { deltas, emptiest_node } = self.capacity_bans(unit, &scores);
+            self.trace_deltas(unit, &deltas, &ScoreSource::Capacity);
+            let scores_with_bans = add_scores(&scores, &deltas);
+            self.record_capacity_shortage(unit, &scores, !self.has_allowed_node(&scores_with_bans));
+            scores = scores_with_bans;
+            self.emptiest_node = emptiest_node;
+        }
+        scores = self.protect_dependants(unit, scores);
+        #[cfg(test)]
+        if let Some(trace) = self.trace_of(unit) {
+            trace.final_scores = scores.clone();
+        }
+        self.final_scores[unit].clone_from(&scores);
+        scores
+    }
+
+    /// The best node for a primitive. None: no node may run it.
+    fn choose_node(&self, scores: &NodeScores, current_node: Option<NodeIdx>) -> Option<NodeIdx> {
+        let best_node = self.allowed_nodes(scores).min_by(|a, b| self.compare_nodes(*a, *b, scores, current_node))?;
+        let best_score = scores[best_node];
+        if let Some(emptiest_node) = self.emptiest_node
+            && scores[emptiest_node] == best_score
+        {
+            return Some(emptiest_node);
+        }
+        if let Some(current_node) = current_node
+            && scores[current_node] == best_score
+            && best_score > Score::ZERO
+        {
+            return Some(current_node);
+        }
+        Some(best_node)
+    }
+
+    /// Compares two nodes; the better one comes first. Criteria: score, free capacity (only with `Balanced`), fewest
+    /// instances, current node, name. With `Minimal`, only the score and the name count.
+    pub fn compare_nodes(
+        &self,
+        a: NodeIdx,
+        b: NodeIdx,
+        scores: &NodeScores,
+        current_node: Option<NodeIdx>,
+    ) -> Ordering {
+        if scores[a] != scores[b] {
+            return scores[b].cmp(&scores[a]);
+        }
+        let by_capacity = match self.ctx.spec.cluster.placement {
+            Placement::Minimal => return a.cmp(&b),
+            Placement::Balanced => self.count_kinds_with_more_free(b, a).cmp(&self.count_kinds_with_more_free(a, b)),
+            Placement::Spread | Placement::Utilization => Ordering::Equal,
+        };
+        by_capacity
+            .then(self.instance_counts[a].cmp(&self.instance_counts[b]))
+            .then((current_node != Some(a)).cmp(&(current_node != Some(b))))
+            .then(a.cmp(&b))
+    }
+
+    /// The available nodes that these scores do not ban.
+    pub fn allowed_nodes(&self, scores: &NodeScores) -> impl Iterator<Item = NodeIdx> {
+        scores
+            .indexes()
+            .filter(|node| self.ctx.score_allows_placement(scores[*node]) && self.ctx.nodes[*node].is_available())
+    }
+
+    pub fn has_allowed_node(&self, scores: &NodeScores) -> bool {
+        self.allowed_nodes(scores).next().is_some()
+    }
+
+    /// Adds an instance to the load and the used capacity of its node.
+    pub fn account_instance(&mut self, resource: ResourceIdx, node: NodeIdx) {
+        self.instance_counts[node] += 1;
+        add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
+    }
+
+    /// Whether positive colocations count for a unit. For Pacemaker they do not if a clone has a copy for each node.
+    fn has_node_choice(&self, unit: UnitIdx) -> bool {
+        match self.ctx.units[unit] {
+            PlacementUnit::Clone(clone) => {
+                !self.ctx.quirks.has(Quirk::PerInstanceScores) || self.has_spare_nodes(clone)
+            }
+            PlacementUnit::Primitive(_) => true,
+        }
+    }
+
+    /// Whether a clone has fewer copies than there are nodes.
+    pub fn has_spare_nodes(&self, clone: CloneIdx) -> bool {
+        self.ctx.clones[clone].max_instances
+            < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()
+    }
+}

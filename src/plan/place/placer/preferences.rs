@@ -1,0 +1,226 @@
+//! What dependants add to the scores of their primary, before it is placed.
+//!
+//! Each dependant adds its own scores, scaled by the colocation, unless that would leave no node (Pacemaker Explained,
+//! "Colocation"). The dependants of a dependant count too, scaled by both colocations.
+
+use crate::index::{NodeIdx, NodeScores, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
+use crate::pacemaker::scoring::round_scaled_score;
+use crate::place::colocations::ColocationEdge;
+use crate::place::context::PlacementUnit;
+use crate::place::placer::Placer;
+use crate::place::placer::primaries::ColocationFilter;
+use crate::place::score::{ScoreSource, score_delta};
+use hafen_model::{Role, Score};
+use std::borrow::Cow;
+
+/// How far preferences travel along a chain of colocations. In a longer chain every unit is still placed, but the
+/// preferences of more distant units do not count. Bounds the recursion.
+const MAX_INFLUENCE_DEPTH: usize = 128;
+
+/// How many indirect dependants may add their preferences to one unit's scores. Direct dependants always may. Without a
+/// limit, a long chain with many dependants would cost the square of its length, and a mesh far more.
+const MAX_INDIRECT_DEPENDANTS: usize = 1_000;
+
+/// What the preferences of dependants are used for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum PreferenceUse {
+    /// They only sort nodes that are chosen already, so all of them count.
+    Ranking,
+    /// They decide whether the primary has a node, so one that would leave no node is skipped.
+    Placement,
+}
+
+/// Limits a walk along colocations: the units on the current path, and how many more distant units may still add
+/// scores.
+pub struct ColocationWalk {
+    path: Vec<UnitIdx>,
+    indirect_budget: usize,
+}
+
+impl ColocationWalk {
+    pub fn new(unit: UnitIdx) -> Self {
+        Self { path: vec![unit], indirect_budget: MAX_INDIRECT_DEPENDANTS }
+    }
+
+    /// Adds a unit to the path. Returns false if that would close a cycle or exceed a limit.
+    pub fn try_enter(&mut self, unit: UnitIdx) -> bool {
+        let is_indirect = self.path.len() > 1;
+        if self.path.contains(&unit)
+            || self.path.len() > MAX_INFLUENCE_DEPTH
+            || (is_indirect && self.indirect_budget == 0)
+        {
+            return false;
+        }
+        self.indirect_budget -= usize::from(is_indirect);
+        self.path.push(unit);
+        true
+    }
+
+    pub fn leave(&mut self) {
+        self.path.pop();
+    }
+}
+
+impl Placer<'_, '_> {
+    /// Adds the preferences of a unit's dependants.
+    pub(super) fn add_dependant_scores(
+        &mut self,
+        unit: UnitIdx,
+        mut scores: NodeScores,
+        filter: ColocationFilter,
+    ) -> NodeScores {
+        // Only mandatory constraints decide which nodes may have a copy of a clone.
+        let usage = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
+            && !self.ctx.quirks.has(Quirk::PerInstanceScores)
+        {
+            PreferenceUse::Ranking
+        } else {
+            PreferenceUse::Placement
+        };
+        let mut walk = ColocationWalk::new(unit);
+        for edge in self.dependant_edges[unit].clone() {
+            let colocation = self.colocations[edge];
+            if !filter.matches(&colocation)
+                || !self.passes_preferences(&colocation)
+                || (colocation.score > Score::ZERO && !self.has_node_choice(unit))
+            {
+                continue;
+            }
+            let traced_scores = if self.is_traced(unit) { Some(scores.clone()) } else { None };
+            self.add_preferences(usage, &colocation, colocation.factor(), &mut scores, &mut walk);
+            if let Some(before) = traced_scores {
+                let deltas = before.iter().zip(&scores).map(|(before, after)| score_delta(*before, *after)).collect();
+                self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
+            }
+        }
+        scores
+    }
+
+    /// Adds the scores of one dependant, scaled by `factor`. Then adds those of the dependant's own dependants, scaled
+    /// by their colocations too.
+    pub fn add_preferences(
+        &self,
+        usage: PreferenceUse,
+        colocation: &ColocationEdge<'_>,
+        factor: f64,
+        scores: &mut NodeScores,
+        walk: &mut ColocationWalk,
+    ) {
+        let is_placed = self.placements[colocation.dependant].is_some();
+        if !colocation.has_influence || is_placed || !walk.try_enter(colocation.dependant) {
+            return;
+        }
+        let has_quirk = self.ctx.quirks.has(Quirk::DependantPreferences);
+        let next_scores = self.with_dependant_scores(colocation, factor, scores);
+        // Skip a preference that would make the score of every node negative.
+        if usage == PreferenceUse::Ranking
+            || self.has_non_negative_node(&next_scores)
+            || (!has_quirk && !self.has_non_negative_node(scores))
+        {
+            *scores = next_scores;
+            for &edge in &self.dependant_edges[colocation.dependant] {
+                let next_colocation = &self.colocations[edge];
+                if self.passes_preferences(next_colocation) {
+                    // Of the colocations on the way, Pacemaker keeps only whether they attract.
+                    let inherited = if has_quirk && next_colocation.name.is_some() { factor.signum() } else { factor };
+                    self.add_preferences(usage, next_colocation, inherited * next_colocation.factor(), scores, walk);
+                }
+            }
+        }
+        walk.leave();
+    }
+
+    /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
+    /// dependant's promoted role, except with Pacemaker's scoring.
+    pub fn passes_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
+        self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
+    }
+
+    /// `scores` plus the scaled scores of the colocation's dependant.
+    fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
+        let dependant_scores = self.dependant_base_scores(colocation.dependant);
+        // If a dependant that avoids its primary has only one node, its bans push the primary to the other nodes.
+        let counts_bans = factor < 0.0
+            && matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_))
+            && self.count_unbanned_nodes(&dependant_scores) == 1;
+        let mut next_scores = scores.clone();
+        for (node, score) in next_scores.iter_enumerated_mut() {
+            let preference = self.score_by_label(colocation, &dependant_scores, node);
+            *score += if counts_bans {
+                self.multiply_score(preference, factor)
+            } else {
+                self.scale_preference(preference, factor)
+            };
+        }
+        next_scores
+    }
+
+    fn count_unbanned_nodes(&self, scores: &NodeScores) -> usize {
+        scores
+            .iter()
+            .zip(&self.ctx.nodes)
+            .filter(|(score, node_info)| !score.is_never() && node_info.is_available())
+            .count()
+    }
+
+    fn has_non_negative_node(&self, scores: &NodeScores) -> bool {
+        scores.iter().zip(&self.ctx.nodes).any(|(score, node_info)| *score >= Score::ZERO && node_info.is_available())
+    }
+
+    /// The score of one unit as it counts for a unit that it is colocated with.
+    pub fn scale_preference(&self, score: Score, factor: f64) -> Score {
+        // If the two avoid each other, a node that one dislikes does not become more attractive for the other.
+        if factor < 0.0 && score < Score::ZERO {
+            return Score::ZERO;
+        }
+        self.multiply_score(score, factor)
+    }
+
+    /// Rounds away from zero, so that even the smallest preference counts.
+    fn multiply_score(&self, score: Score, factor: f64) -> Score {
+        if factor == 1.0 {
+            return score;
+        }
+        if self.ctx.quirks.has(Quirk::DependantPreferences) {
+            return round_scaled_score(score, factor);
+        }
+        let product = factor * f64::from(score.value());
+        let rounded = if product < 0.0 { product.floor() } else { product.ceil() };
+        Score::new(rounded as i64)
+    }
+
+    /// A dependant's score for a node. If the colocation names a label, the best score of the nodes with its value.
+    pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores, node: NodeIdx) -> Score {
+        let Some(label) = colocation.node_label else { return scores[node] };
+        let label_value = self.ctx.label(node, label);
+        let same_label_nodes = scores.indexes().filter(|other| self.ctx.label(*other, label) == label_value);
+        same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
+    }
+
+    /// The scores of a dependant as they count for its primary. For Pacemaker, they include the effect of the
+    /// dependant's other primaries that are placed already.
+    fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
+        let own_scores = self.unit_base_scores(unit);
+        let resolved_count = self.resolved_edge_count[unit];
+        if resolved_count == 0 || !self.ctx.quirks.has(Quirk::DependantPreferences) {
+            return own_scores;
+        }
+        let edges = &self.primary_edges[unit][..resolved_count];
+        Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
+    }
+
+    /// A unit's own scores. A stopped resource has no preferences: its scores are zero, except for Pacemaker.
+    pub fn unit_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
+        match self.ctx.units[unit] {
+            PlacementUnit::Primitive(resource)
+                if self.ctx.resources[resource].stop_reason.is_some()
+                    && !self.ctx.quirks.has(Quirk::DependantPreferences) =>
+            {
+                Cow::Owned(self.ctx.zero_scores())
+            }
+            PlacementUnit::Primitive(resource) => Cow::Borrowed(&self.base_scores[resource].scores),
+            PlacementUnit::Clone(clone) => Cow::Owned(self.clone_base_scores(clone)),
+        }
+    }
+}

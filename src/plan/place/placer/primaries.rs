@@ -1,0 +1,168 @@
+//! What a placed primary adds to the scores of its dependants, and in which order colocations apply.
+//!
+//! In a colocation, the *dependant* follows the *primary* (Pacemaker Explained, "Colocation"). The primary is placed
+//! first. Its node then attracts, repels or binds the dependant.
+
+use crate::index::{ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::quirks::Quirk;
+use crate::pacemaker::scoring::{colocation_passes_by_kind, promotion_colocation_affects_placement};
+use crate::place::colocations::ColocationEdge;
+use crate::place::placer::Placer;
+use crate::place::score::{ScoreSource, add_scores};
+use hafen_model::{Role, Score};
+
+/// One pass over the colocations of a unit: first those with its primaries, then those with its dependants.
+pub struct ColocationPass {
+    pub primaries: ColocationFilter,
+    pub dependants: ColocationFilter,
+}
+
+/// Which colocations count.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ColocationFilter {
+    Mandatory,
+    Advisory,
+    /// Those within groups and containers.
+    Implied,
+    /// Those of the spec.
+    Explicit,
+    All,
+}
+
+impl ColocationFilter {
+    pub fn matches(self, colocation: &ColocationEdge<'_>) -> bool {
+        match self {
+            Self::Mandatory => colocation.is_mandatory(),
+            Self::Advisory => !colocation.is_mandatory(),
+            Self::Implied => colocation.name.is_none(),
+            Self::Explicit => colocation.name.is_some(),
+            Self::All => true,
+        }
+    }
+}
+
+impl<'a> Placer<'_, 'a> {
+    /// The order in which the colocations of a unit apply: mandatory ones before advisory ones.
+    pub(super) fn colocation_passes(&self, unit: UnitIdx) -> &'static [ColocationPass] {
+        if self.ctx.quirks.has(Quirk::ColocationsByName) {
+            return colocation_passes_by_kind(self.ctx, unit);
+        }
+        &[
+            ColocationPass { primaries: ColocationFilter::Mandatory, dependants: ColocationFilter::Mandatory },
+            ColocationPass { primaries: ColocationFilter::Advisory, dependants: ColocationFilter::Advisory },
+        ]
+    }
+
+    /// Adds the effect of the primaries of a unit (the units that it is colocated with), as far as they are placed.
+    pub fn add_primary_scores(&mut self, unit: UnitIdx, scores: NodeScores, filter: ColocationFilter) -> NodeScores {
+        let mut traced_deltas = Vec::new();
+        let is_traced = self.is_traced(unit);
+        let scores = self.apply_colocations(&self.primary_edges[unit], scores, filter, &mut |colocation, deltas| {
+            if is_traced {
+                traced_deltas.push((colocation.name, deltas));
+            }
+        });
+        for (name, deltas) in traced_deltas {
+            self.trace_deltas(unit, &deltas, &ScoreSource::Primary(name));
+        }
+        scores
+    }
+
+    /// Adds the effect of these colocations to the scores of their dependant, and passes each addition to `sink`.
+    pub(super) fn apply_colocations(
+        &self,
+        edges: &[ColocationIdx],
+        mut scores: NodeScores,
+        filter: ColocationFilter,
+        sink: &mut impl FnMut(&ColocationEdge<'a>, NodeScores),
+    ) -> NodeScores {
+        for &edge in edges {
+            let colocation = &self.colocations[edge];
+            if !self.affects_dependant(colocation, filter) {
+                continue;
+            }
+            let is_binding = colocation.is_mandatory() && colocation.dependant_role != Some(Role::Promoted);
+            for deltas in self.primary_deltas(colocation, &scores) {
+                let next_scores = add_scores(&scores, &deltas);
+                // An advisory colocation that would leave no node is dropped.
+                if is_binding || self.has_allowed_node(&next_scores) || !self.has_allowed_node(&scores) {
+                    sink(colocation, deltas);
+                    scores = next_scores;
+                }
+            }
+        }
+        scores
+    }
+
+    /// Whether a colocation counts for the node of its dependant in this pass.
+    fn affects_dependant(&self, colocation: &ColocationEdge<'_>, filter: ColocationFilter) -> bool {
+        if !filter.matches(colocation) || self.placements[colocation.primary].is_none() {
+            return false;
+        }
+        if colocation.dependant_role == Some(Role::Promoted) {
+            return self.ctx.quirks.has(Quirk::PromotionColocations)
+                && filter == ColocationFilter::All
+                && promotion_colocation_affects_placement(self.ctx, colocation);
+        }
+        colocation.score < Score::ZERO || colocation.score.is_infinite() || self.has_node_choice(colocation.dependant)
+    }
+
+    /// What a placed primary adds to its dependant's scores, in shares that are applied one after another.
+    fn primary_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
+        if self.ctx.quirks.has(Quirk::PerInstanceScores)
+            && let Some(deltas) = self.per_instance_deltas(colocation, scores)
+        {
+            return deltas;
+        }
+        vec![self.colocation_deltas(colocation)]
+    }
+
+    /// What a placed primary adds to its dependant's score, per node.
+    fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
+        let satisfying_nodes = self.nodes_satisfying(colocation);
+        let if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
+        let if_unsatisfied = if colocation.score.is_infinite() {
+            Score::NEVER
+        } else if colocation.score > Score::ZERO && !satisfying_nodes.contains(&true) {
+            -colocation.score
+        } else {
+            Score::ZERO
+        };
+        satisfying_nodes
+            .into_iter()
+            .map(|is_satisfied| if is_satisfied { if_satisfied } else { if_unsatisfied })
+            .collect()
+    }
+
+    /// The nodes that satisfy a colocation: those where the primary runs or, if the colocation names a label, all nodes
+    /// with the same value.
+    pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
+        let primary_nodes =
+            self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
+        let Some(label) = colocation.node_label else { return primary_nodes };
+        // Nodes without the label count as having the same value.
+        let label_values: Vec<Option<&str>> = primary_nodes
+            .indexes()
+            .filter(|node| primary_nodes[*node])
+            .map(|node| self.ctx.label(node, label))
+            .collect();
+        primary_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
+    }
+
+    /// Nodes on which a placed unit runs this resource, in this role if one is named.
+    pub fn nodes_running(&self, unit: UnitIdx, resource: ResourceIdx, role: Option<Role>) -> IndexVec<NodeIdx, bool> {
+        let mut runs_on_node = IndexVec::filled(false, self.ctx.nodes.len());
+        let position = self.ctx.position_in_unit(resource);
+        for instance in self.placements[unit].iter().flatten().filter(|instance| instance.running_members > position) {
+            let has_role = match role {
+                None | Some(Role::Started) => true,
+                Some(Role::Promoted) => instance.is_promoted,
+                Some(Role::Unpromoted) => !instance.is_promoted,
+            };
+            if has_role && let Some(node) = instance.node {
+                runs_on_node[node] = true;
+            }
+        }
+        runs_on_node
+    }
+}

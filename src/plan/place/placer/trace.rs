@@ -1,0 +1,58 @@
+//! Records how the scores of one unit came about, so that `explain` can show the very numbers that decided.
+
+use crate::index::{NodeIdx, NodeScores, UnitIdx};
+use crate::place::placer::Placer;
+use crate::place::score::ScoreSource;
+use hafen_model::Score;
+
+/// One addition to a node's score: node, amount, cause.
+pub type NodeScorePart<'a> = (NodeIdx, Score, ScoreSource<'a>);
+
+/// The additions that make up one score.
+pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
+
+/// How the scores of one unit came about, besides its own parts. Recorded for `explain`.
+pub struct ScoreTrace<'a> {
+    pub unit: UnitIdx,
+    /// What colocated units, capacity and stickiness added.
+    pub node_parts: Vec<NodeScorePart<'a>>,
+    /// By the number of the copy: the parts of its promotion score.
+    pub promotion_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
+    /// The final scores, before a clone distributes its copies. Tests compare `explain` with them.
+    #[cfg(test)]
+    pub final_scores: NodeScores,
+}
+
+impl ScoreTrace<'_> {
+    pub fn new(unit: UnitIdx) -> Self {
+        Self {
+            unit,
+            node_parts: Vec::new(),
+            promotion_parts: Vec::new(),
+            #[cfg(test)]
+            final_scores: NodeScores::default(),
+        }
+    }
+}
+
+impl<'a> Placer<'_, 'a> {
+    /// Records for `explain` what was added to the scores of a unit.
+    pub fn trace_deltas(&mut self, unit: UnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
+        let Some(trace) = self.trace_of(unit) else { return };
+        for (node, &delta) in deltas.iter_enumerated() {
+            if delta != Score::ZERO {
+                trace.node_parts.push((node, delta, source.clone()));
+            }
+        }
+    }
+
+    /// Whether `explain` asks about this unit.
+    pub fn is_traced(&self, unit: UnitIdx) -> bool {
+        self.trace.as_ref().is_some_and(|trace| trace.unit == unit)
+    }
+
+    /// The trace, if `explain` asks about this unit.
+    pub fn trace_of(&mut self, unit: UnitIdx) -> Option<&mut ScoreTrace<'a>> {
+        self.trace.as_mut().filter(|trace| trace.unit == unit)
+    }
+}
