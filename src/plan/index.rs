@@ -2,6 +2,8 @@
 //!
 //! The planner refers to nodes, resources and the like by their position in a table, because that is faster than a
 //! lookup by name. Each table has its own index type, so that the compiler rejects an index into the wrong table.
+//!
+//! Indexing is always inlined, so that the types cost little even in a build without optimisation.
 
 use hafen_model::Score;
 use std::marker::PhantomData;
@@ -20,13 +22,13 @@ macro_rules! define_indexes {
         pub struct $name(u32);
 
         impl Idx for $name {
-            #[inline]
+            #[inline(always)]
             fn new(index: usize) -> Self {
                 debug_assert!(u32::try_from(index).is_ok(), "no table has that many entries");
                 Self(index as u32)
             }
 
-            #[inline]
+            #[inline(always)]
             fn index(self) -> usize {
                 self.0 as usize
             }
@@ -151,14 +153,14 @@ impl<I, T> FromIterator<T> for IndexVec<I, T> {
 impl<I: Idx, T> Index<I> for IndexVec<I, T> {
     type Output = T;
 
-    #[inline]
+    #[inline(always)]
     fn index(&self, index: I) -> &T {
         &self.items[index.index()]
     }
 }
 
 impl<I: Idx, T> IndexMut<I> for IndexVec<I, T> {
-    #[inline]
+    #[inline(always)]
     fn index_mut(&mut self, index: I) -> &mut T {
         &mut self.items[index.index()]
     }

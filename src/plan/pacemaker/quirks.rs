@@ -64,7 +64,7 @@ impl Quirks {
         Self { preview: true, ..Self::for_cluster(spec) }
     }
 
-    #[inline]
+    #[inline(always)]
     pub fn has(self, quirk: Quirk) -> bool {
         match quirk {
             Quirk::NegativeScoreBans
