@@ -3,6 +3,7 @@
 //! - `quirks`: where the planner can follow Pacemaker's rules instead of its own.
 //! - `scoring`: the computations that only `scoring: Pacemaker` needs.
 //! - `remote`: nodes that are reached through a resource (remote nodes, guests, replicas of bundles).
+//! - `bundles`: where the connections into containers run.
 //! - `tickets`: what happens when a site does not hold a ticket.
 //! - `transition`: one plan followed to its end, as Pacemaker reports it.
 //! - `sequence`: the actions of a transition in a possible order.
@@ -10,6 +11,7 @@
 //!
 //! hafen can plan remote nodes, bundles and tickets, but cannot run them.
 
+pub mod bundles;
 pub mod names;
 pub mod quirks;
 pub mod remote;

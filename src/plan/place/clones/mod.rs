@@ -13,11 +13,11 @@ mod existing;
 mod slots;
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
+use crate::pacemaker::bundles::penalize_remote_hosts;
 use crate::pacemaker::quirks::Quirk;
 use crate::place::capacity::CapacityBans;
 use crate::place::clones::existing::ExistingInstance;
 use crate::place::clones::slots::CloneSlots;
-use crate::place::context::PlanContext;
 use crate::place::placer::primaries::ColocationFilter;
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::reasons::{reason_for_leaving, reason_for_node};
@@ -25,9 +25,6 @@ use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::Score;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
-
-/// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
-const REMOTE_HOST_PENALTY: i64 = 10_000;
 
 /// The scores by which the copies of a clone are distributed.
 struct CloneScores {
@@ -287,20 +284,6 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Reserves a node for the connection of a replica even if its container has no node. Nothing starts there, but the
-    /// node counts as that much fuller, as in Pacemaker.
-    fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
-        let Some(connection) = self.ctx.clones[clone].connection else { return };
-        for number in 0..self.ctx.clones[clone].max_instances as u32 {
-            if instances.iter().any(|instance| instance.number == Some(number) && instance.node.is_some()) {
-                continue;
-            }
-            if let Some(node) = self.connection_node_for(connection, number) {
-                self.account_instance(connection, node);
-            }
-        }
-    }
-
     /// Gives a node one copy, with as many members as the node may run.
     fn place_instance(
         &mut self,
@@ -347,28 +330,5 @@ impl Placer<'_, '_> {
         let retry_score = base_scores.retry_scores.as_ref().map_or(Score::NEVER, |scores| scores[node]);
         self.ctx.resources[member].stop_reason.is_none()
             && self.ctx.score_allows_placement(base_scores.scores[node].max(retry_score))
-    }
-
-    /// The cluster node that connects to a container on a remote node: the one that is connected already, else one with
-    /// few instances.
-    fn connection_node_for(&self, connection: ResourceIdx, number: u32) -> Option<NodeIdx> {
-        let ctx = self.ctx;
-        for live_claim in ctx.claims_of(connection, Some(number)) {
-            if ctx.nodes[live_claim.node].can_host_connection() {
-                return Some(live_claim.node);
-            }
-        }
-        let scores = ctx.zero_scores();
-        let candidates = ctx.nodes.indexes().filter(|node| ctx.nodes[*node].can_host_connection());
-        candidates.min_by(|a, b| self.compare_nodes(*a, *b, &scores, None))
-    }
-}
-
-/// Makes a container prefer cluster nodes, because no connection into it can be made from a remote node.
-fn penalize_remote_hosts(ctx: &PlanContext<'_>, scores: &mut NodeScores) {
-    for (node, node_info) in ctx.nodes.iter_enumerated() {
-        if node_info.remote_access.is_some() {
-            scores[node] += Score::new(-REMOTE_HOST_PENALTY);
-        }
     }
 }

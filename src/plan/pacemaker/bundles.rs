@@ -1,0 +1,48 @@
+//! Places the connections into the containers of a bundle. A bundle is otherwise placed like a clone of a group.
+
+use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx};
+use crate::place::context::PlanContext;
+use crate::place::placer::{PlacedInstance, Placer};
+use hafen_model::Score;
+
+/// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
+const REMOTE_HOST_PENALTY: i64 = 10_000;
+
+impl Placer<'_, '_> {
+    /// Reserves a node for the connection of a replica even if its container has no node. Nothing starts there, but the
+    /// node counts as that much fuller, as in Pacemaker.
+    pub fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
+        let Some(connection) = self.ctx.clones[clone].connection else { return };
+        for number in 0..self.ctx.clones[clone].max_instances as u32 {
+            if instances.iter().any(|instance| instance.number == Some(number) && instance.node.is_some()) {
+                continue;
+            }
+            if let Some(node) = self.connection_node_for(connection, number) {
+                self.account_instance(connection, node);
+            }
+        }
+    }
+
+    /// The cluster node that connects to a container on a remote node: the one that is connected already, else one with
+    /// few instances.
+    pub fn connection_node_for(&self, connection: ResourceIdx, number: u32) -> Option<NodeIdx> {
+        let ctx = self.ctx;
+        for live_claim in ctx.claims_of(connection, Some(number)) {
+            if ctx.nodes[live_claim.node].can_host_connection() {
+                return Some(live_claim.node);
+            }
+        }
+        let scores = ctx.zero_scores();
+        let candidates = ctx.nodes.indexes().filter(|node| ctx.nodes[*node].can_host_connection());
+        candidates.min_by(|a, b| self.compare_nodes(*a, *b, &scores, None))
+    }
+}
+
+/// Makes a container prefer cluster nodes, because no connection into it can be made from a remote node.
+pub fn penalize_remote_hosts(ctx: &PlanContext<'_>, scores: &mut NodeScores) {
+    for (node, node_info) in ctx.nodes.iter_enumerated() {
+        if node_info.remote_access.is_some() {
+            scores[node] += Score::new(-REMOTE_HOST_PENALTY);
+        }
+    }
+}
