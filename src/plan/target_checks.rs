@@ -1,11 +1,11 @@
 //! The checks that every new target passes, wherever it comes from: a push, a fetch, an edit in the console,
 //! `hafen rollback` or the automatic rollback.
 //!
-//! Input: the next spec, the state, and what the proposer allows. Output: the first reason to refuse. What a target would
-//! stop or interrupt is taken from the plan, because any field of any document can cause that.
+//! Input: the next spec, the state, and what the proposer allows. Output: the first reason to refuse. What a target
+//! would stop or interrupt is taken from the plan, because any field of any document can cause that.
 //!
-//! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). A target to which the
-//! cluster returns has passed those before.
+//! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). A target to which
+//! the cluster returns has passed those before.
 
 use crate::explain::predict::PredictedKind;
 use crate::{assign, predict};

@@ -1,7 +1,7 @@
 //! Finds the reasons why resources do not run, and the lines of the manifests that say so.
 //!
-//! Input: a spec, a state, and the nodes that are reachable. Output: an [`UnplacedResource`] for each resource that is asked for.
-//! What all questions have in common is computed once.
+//! Input: a spec, a state, and the nodes that are reachable. Output: an [`UnplacedResource`] for each resource that is
+//! asked for. What all questions have in common is computed once.
 
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};

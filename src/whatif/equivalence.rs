@@ -68,8 +68,10 @@ fn are_nodes_comparable(spec: &Spec, state: &State) -> bool {
 }
 
 fn are_nodes_equivalent(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
-    let (Some(spec_a), Some(spec_b)) = (spec.nodes.get(a), spec.nodes.get(b)) else { return false };
-    let (Some(state_a), Some(state_b)) = (state.nodes.get(a), state.nodes.get(b)) else { return false };
+    let Some(spec_a) = spec.nodes.get(a) else { return false };
+    let Some(spec_b) = spec.nodes.get(b) else { return false };
+    let Some(state_a) = state.nodes.get(a) else { return false };
+    let Some(state_b) = state.nodes.get(b) else { return false };
     let same_documents =
         (spec_a.role, &spec_a.labels, &spec_a.capacity) == (spec_b.role, &spec_b.labels, &spec_b.capacity);
     let same_state = (state_a.membership, &state_a.attributes, &state_a.permanent_attributes)

@@ -6,7 +6,8 @@
 //!
 //! - The node is lost: `suspectAfter` + fencing + the longest chain of starts that ends with the resource.
 //! - The resource fails, or another one that it needs: interval and time-out of the monitor + the longest chain of
-//!   stops that ends with the failed resource + fencing, if a failed stop causes it + the chain of starts. Of several monitors the slowest counts, because a failure may be one that only the deep monitor sees.
+//!   stops that ends with the failed resource + fencing, if a failed stop causes it + the chain of starts. Of several
+//!   monitors the slowest counts, because a failure may be one that only the deep monitor sees.
 //!
 //! This is an upper limit, not a forecast. `hafen plan` gives forecasts from measured times. The limit holds only if
 //! another node can run the resource; `survey` checks that. A resource that no node can run is down without end. Clones

@@ -1,7 +1,7 @@
 //! Simulates one sequence of faults: after each step the cluster carries out its plans until nothing is left to do.
 //!
-//! Input: a spec, a state, and the faults of each step. Output: the events in order ([`SimulationEvent`]), and the final
-//! situation.
+//! Input: a spec, a state, and the faults of each step. Output: the events in order ([`SimulationEvent`]), and the
+//! final situation.
 //!
 //! Rounds stand for time: events with the same number happen at the same time. A node is proven off as soon as
 //! something waits for it. The proof by time alone (its watchdog) comes only when nothing else is left to do.

@@ -27,7 +27,7 @@ pub struct DryRun<'a> {
     pub state: State,
     /// The steps done so far, in order. A fenced node appears as a `Fence` step.
     pub done: Vec<Step>,
-    /// The times of the steps; None: nobody asked for them.
+    /// When the steps happen. None: the caller does not need that.
     pub(super) timeline: Option<Timeline>,
 }
 
@@ -45,6 +45,7 @@ pub struct DryRunRound {
 }
 
 impl<'a> DryRun<'a> {
+    /// Begins with a copy of the state, as it would be once the spec is the target.
     pub fn new(spec: &'a Spec, state: &State) -> Self {
         let clones = spec.clones_by_resource();
         let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
@@ -142,10 +143,8 @@ impl<'a> DryRun<'a> {
 
     fn record_probe(&mut self, key: &ClaimKey, text: &str) {
         let resource = &key.instance.resource;
-        let (Some(node), Some(definition)) = (self.state.nodes.get(&key.node), self.spec.resources.get(resource))
-        else {
-            return;
-        };
+        let Some(node) = self.state.nodes.get(&key.node) else { return };
+        let Some(definition) = self.spec.resources.get(resource) else { return };
         let probe = Probe {
             incarnation: node.incarnation.clone(),
             identity: definition.identity_digest(),

@@ -183,7 +183,8 @@ fn explain_promotion(spec: &Spec, placer: &Placer<'_, '_>, unit: UnitIdx) -> Vec
     let mut explanations = Vec::new();
     for (number, score_parts) in placer.trace.iter().flat_map(|trace| &trace.promotion_parts) {
         let instance = placer.placements[unit].iter().flatten().find(|instance| instance.number == *number);
-        let (Some(instance), Some(first_member)) = (instance, placer.ctx.first_member_of_unit(unit)) else { continue };
+        let Some(instance) = instance else { continue };
+        let Some(first_member) = placer.ctx.first_member_of_unit(unit) else { continue };
         let Some(node) = instance.node else { continue };
         let id = ctx.resources[first_member].id;
         explanations.push(PromotionExplanation {

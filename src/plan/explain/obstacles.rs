@@ -1,7 +1,7 @@
 //! Lists what keeps a resource off a node, and what would help.
 //!
-//! Input: spec and state, a resource, group or clone, and a node. Output: [`PlacementObstacle`]s: the bans in the same scores
-//! that place the resource. Empty: nothing forbids the node, another one is only better.
+//! Input: spec and state, a resource, group or clone, and a node. Output: [`PlacementObstacle`]s: the bans in the same
+//! scores that place the resource. Empty: nothing forbids the node, another one is only better.
 //!
 //! The obstacles of the members themselves come first. Those of colocated resources are named only if there are no
 //! others.

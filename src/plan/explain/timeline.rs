@@ -4,9 +4,9 @@
 //! ms after the push, along the longest chain of steps before it; for every existing claim, how long its instance is
 //! down.
 //!
-//! A step takes as long as the cluster has measured ([`State::longest_duration`]). Without a measurement the step's timeout counts;
-//! then the sum is an upper bound and is marked as one. Probes and notices count as zero, because they take
-//! milliseconds.
+//! A step takes as long as the cluster has measured ([`State::longest_duration`]). Without a measurement the step's
+//! timeout counts; then the sum is an upper bound and is marked as one. Probes and notices count as zero, because they
+//! take milliseconds.
 //!
 //! Deliberately absent: delays on the nodes (some ms between the end of an action and the commit that others wait for),
 //! and failures.

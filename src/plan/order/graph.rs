@@ -1,9 +1,9 @@
 //! The graph of missing actions, and the queries on it.
 //!
-//! A vertex is a [`Step`]; an edge says that its source must be done before its target. The graph is computed again from
-//! every committed state, so an action that is done is not in the next graph.
+//! A vertex is a [`Step`]; an edge says that its source must be done before its target. The graph is computed again
+//! from every committed state, so an action that is done is not in the next graph.
 //!
-//! Deliberately absent: decisions (`order` makes them) and memory.
+//! Deliberately absent: decisions (`order` makes them), and anything that is kept from one graph to the next.
 
 use crate::Verdict;
 use crate::index::{Idx, StepIdx};
@@ -88,14 +88,14 @@ impl StepKind {
         }
     }
 
-    /// Whether this step brings a resource up for its dependants: it is of this `kind` or, if that is a start, the arrival
-    /// of a migration.
+    /// Whether this step brings a resource up for its dependants: it is of this `kind` or, if that is a start, the
+    /// arrival of a migration.
     pub fn provides(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateFrom)
     }
 
-    /// Whether this step waits until its dependencies are up: it is of this `kind` or, if that is a start, the first half
-    /// of a migration.
+    /// Whether this step waits until its dependencies are up: it is of this `kind` or, if that is a start, the first
+    /// half of a migration.
     pub fn waits_like(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateTo)
     }
@@ -152,6 +152,7 @@ impl StepGraph {
         step_index(self.graph.add_node(vertex))
     }
 
+    /// Orders `before` before `after`.
     pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
         // This skips only a repetition of the newest edge, which comes first here. `dedup_edges` removes all other
         // duplicates.

@@ -53,7 +53,8 @@ impl StepGraphBuilder<'_, '_> {
                 let pending = notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
                 let announced_steps =
                     pending.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
-                // A step that waits for more than its own notice could wait for the conflicting step, which would deadlock.
+                // A step that waits for more than its own notice could wait for the conflicting step, which would
+                // deadlock.
                 let free_steps: Vec<StepIdx> =
                     announced_steps.copied().filter(|step| self.graph.is_free(*step)).collect();
                 for &step in steps_by_notice.get(&(notice.resource.clone(), None)).into_iter().flatten() {

@@ -179,7 +179,8 @@ impl StepGraphBuilder<'_, '_> {
     /// another node.
     fn add_migration_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
         let intent = &self.intents.instances[instance];
-        let (Some(resource), Some((target, assigned))) = (intent.resource, intent.assigned) else { return };
+        let Some(resource) = intent.resource else { return };
+        let Some((target, assigned)) = intent.assigned else { return };
         if !self.is_banned(resource, target) {
             self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason.clone(), false);
             self.add_step(StepKind::MigrateFrom, instance, target, assigned.reason.clone(), false);
@@ -239,7 +240,8 @@ impl StepGraphBuilder<'_, '_> {
         if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
             return;
         }
-        let (Some(resource), Some((node, assigned))) = (intent.resource, intent.assigned) else { return };
+        let Some(resource) = intent.resource else { return };
+        let Some((node, assigned)) = intent.assigned else { return };
         let resource_info = &self.ctx.resources[resource];
         let claim_on_target = intent.claims.iter().find(|(live_claim, _)| live_claim.node == node);
         let should_start = match claim_on_target.map(|(_, disposition)| disposition) {

@@ -1,8 +1,8 @@
 //! Names instances for output. Parts of bundles get the names that people know; connections of guests are left out.
 //!
-//! Input: the spec, instances. Output: [`InstanceDisplay`]. In placements, a replica `NAME-N` is on its host, in the role of the
-//! resource that runs inside. In actions, the resource inside is on the node `NAME-N`. Only the resource inside has a
-//! role.
+//! Input: the spec, instances. Output: [`InstanceDisplay`]. In placements, a replica `NAME-N` is on its host, in the
+//! role of the resource that runs inside. In actions, the resource inside is on the node `NAME-N`. Only the resource
+//! inside has a role.
 
 use hafen_model::{Bundle, BundlePart, InstanceId, NodeId, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,8 +1,9 @@
 //! Classifies nodes that exist only as long as a resource runs: remote nodes, and guests, which run inside another
 //! resource.
 //!
-//! Input: the [`PlanContext`] with everything else classified. Output: for each such node its class, whether it may be given
-//! instances, and whether it must be reset; also the resources that must restart because something inside them failed.
+//! Input: the [`PlanContext`] with everything else classified. Output: for each such node its class, whether it may be
+//! given instances, and whether it must be reset; also the resources that must restart because something inside them
+//! failed.
 //!
 //! Pacemaker Remote: a node may be given instances if its connection is going to run, so connections are placed before
 //! everything else. A node without an entry in the state was never admitted. It counts as gone, so that nothing is

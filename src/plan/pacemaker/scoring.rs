@@ -147,8 +147,8 @@ impl Placer<'_, '_> {
         attraction
     }
 
-    /// Applies the colocations again for one more copy, because for Pacemaker a colocation that would leave no free node
-    /// does not count.
+    /// Applies the colocations again for one more copy, because for Pacemaker a colocation that would leave no free
+    /// node does not count.
     pub fn rescore_free_nodes(&mut self, unit: UnitIdx, free_node_scores: NodeScores) -> NodeScores {
         let trace = self.trace.take();
         let mut scores = self.combined_scores(unit, free_node_scores);
@@ -187,8 +187,8 @@ impl Placer<'_, '_> {
     /// What a colocation of the promoted role adds for Pacemaker if it attracts.
     ///
     /// Where the primary runs counts only if the colocation is mandatory, or if there are fewer copies than nodes.
-    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave no
-    /// score; only a preview does the same.
+    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave
+    /// no score; only a preview does the same.
     pub fn attraction_to_primary(
         &self,
         colocation: &ColocationEdge<'_>,

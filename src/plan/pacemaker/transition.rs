@@ -1,8 +1,8 @@
 //! `transition`: one plan from beginning to end, in the terms of people and of other planners.
 //!
-//! Input: spec and state. Output: a [`TransitionOutcome`]: what runs where once the plan has run without failures, the actions,
-//! the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into a move.
-//! The serialised form serves to compare planners of Pacemaker clusters.
+//! Input: spec and state. Output: a [`TransitionOutcome`]: what runs where once the plan has run without failures, the
+//! actions, the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into
+//! a move. The serialised form serves to compare planners of Pacemaker clusters.
 //!
 //! It computes one [`assign`](crate::assign()), treats it as committed, and computes one order. Then it takes
 //! every step that is not blocked and does not wait for a blocked one. A step that waits for a probe or a fencing of
@@ -399,9 +399,8 @@ impl TransitionPlan<'_, '_> {
     /// Whether a move can be a live migration. It cannot if a resource that the instance needs restarts or moves
     /// without a live migration.
     fn can_migrate(&self, instance: &InstanceTransition<'_>, visited: &mut Vec<ResourceIdx>) -> bool {
-        let ([(key, claim)], Some(start)) = (instance.claims.as_slice(), instance.planned_start()) else {
-            return false;
-        };
+        let [(key, claim)] = instance.claims.as_slice() else { return false };
+        let Some(start) = instance.planned_start() else { return false };
         let Some(&resource) = self.ctx.resource_indexes.get(&key.instance.resource) else { return false };
         let Some(&source) = self.ctx.node_indexes.get(&key.node) else { return false };
         let Some(&target) = self.ctx.node_indexes.get(start.node) else { return false };

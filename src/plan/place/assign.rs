@@ -2,8 +2,9 @@
 //!
 //! Input: spec and state. Output: an [`Assignment`]; its [`changes`](Assignment::changes) are what the leader proposes.
 //!
-//! Each step works on the result of the step before: classify and index ([`PlanContext`]) → score and place, roles included
-//! ([`Placer`]) → revoke placements with unmet requirements → replace indexes by names → decide fencing → verdicts.
+//! Each step works on the result of the step before: classify and index ([`PlanContext`]) → score and place, roles
+//! included ([`Placer`]) → revoke placements with unmet requirements → replace indexes by names → decide fencing →
+//! verdicts.
 //!
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.

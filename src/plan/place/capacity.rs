@@ -36,9 +36,9 @@ pub enum ColocatedUnits {
 impl<'a> Placer<'_, 'a> {
     /// Sort key for units where capacity decides. Empty with `Spread`.
     ///
-    /// The largest unit comes first. Of equal ones, and always with `scoring: Pacemaker`, the unit with the highest score
-    /// on its current node comes first. If that is equal, the scores on all other nodes decide, node by node in order of
-    /// name; with `Balanced` the emptiest node comes first.
+    /// The largest unit comes first. Of equal ones, and always with `scoring: Pacemaker`, the unit with the highest
+    /// score on its current node comes first. If that is equal, the scores on all other nodes decide, node by node in
+    /// order of name; with `Balanced` the emptiest node comes first.
     pub fn capacity_sort_key(&self, unit: UnitIdx) -> Vec<Reverse<Score>> {
         let ctx = self.ctx;
         if ctx.spec.cluster.placement == Placement::Spread {
@@ -104,6 +104,7 @@ impl<'a> Placer<'_, 'a> {
         scores
     }
 
+    /// Adds the scores of the primaries of a unit, and of their primaries. Skips an addition that would leave no node.
     fn add_scaled_primaries(&self, unit: UnitIdx, factor: f64, scores: &mut NodeScores, walk: &mut ColocationWalk) {
         for colocation in self.primary_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
             if !self.passes_preferences(&colocation) || !walk.try_enter(colocation.primary) {
@@ -154,7 +155,7 @@ impl<'a> Placer<'_, 'a> {
         deltas
     }
 
-    /// Records whether an instance of a unit lacks room. `scores`: the unit's scores without regard to capacity.
+    /// Records whether an instance of a unit lacks capacity. `scores`: the unit's scores without regard to capacity.
     pub fn record_capacity_shortage(&mut self, unit: UnitIdx, scores: &NodeScores, lacks_capacity: bool) {
         self.lacking_capacity.remove(&unit);
         if lacks_capacity && self.has_allowed_node(scores) {

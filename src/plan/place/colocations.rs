@@ -54,7 +54,8 @@ impl ColocationEdge<'_> {
 }
 
 impl<'a> PlanContext<'a> {
-    /// Every colocation between different units: those of the spec, of containers, and within groups that are not cloned.
+    /// Every colocation between different units: those of the spec, of containers, and within groups that are not
+    /// cloned.
     pub fn colocation_edges(&self) -> IndexVec<ColocationIdx, ColocationEdge<'a>> {
         let mut edges = Vec::new();
         for (name, colocation) in &self.spec.colocations {

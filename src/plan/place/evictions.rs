@@ -5,8 +5,8 @@
 //! one that disturbs the fewest running instances. An instance on a lost node needs no capacity before that node is
 //! proven off.
 //!
-//! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from one
-//! node at a time.
+//! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from
+//! one node at a time.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -59,6 +59,7 @@ pub fn solve_placement<'w, 'a>(
     if from_scratch.improves_on(&best) { from_scratch } else { best }
 }
 
+/// Makes trial placements, within the limit of [`MAX_TRIES`].
 struct EvictionSearch<'w, 'a, 'l> {
     ctx: &'w PlanContext<'a>,
     orderings: &'l [OrderEdge],
@@ -78,7 +79,8 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
         placer
     }
 
-    /// Repeats a placement until no instance leaves the node of its reservation. The next plan then has the same result.
+    /// Repeats a placement until no instance leaves the node of its reservation. The next plan then has the same
+    /// result.
     fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
         for _ in 0..MAX_REPEATS {
             let placed_reservations = placer.placed_reservations();
@@ -205,7 +207,8 @@ impl<'a> Placer<'_, 'a> {
         selections
     }
 
-    /// Whether an instance may leave for a unit of this priority: it is less important, or another node has room for it.
+    /// Whether an instance may leave for a unit of this priority: it is less important, or another node has room for
+    /// it.
     fn may_evict(&self, Reservation { resource, node }: Reservation, priority: i32) -> bool {
         let ctx = self.ctx;
         let is_pinned = self.placements[ctx.unit_of_resource[resource]]
@@ -235,6 +238,7 @@ impl<'a> Placer<'_, 'a> {
         counts
     }
 
+    /// Whether more instances have a node than in `other`, counted from the highest priority down.
     fn places_more_than(&self, other: &Self) -> bool {
         self.count_by_priority().values().rev().gt(other.count_by_priority().values().rev())
     }

@@ -195,7 +195,8 @@ fn waiting_resources(
 ) -> BTreeSet<ResourceIdx> {
     let mut waiting = BTreeSet::new();
     for (id, assigned) in placements {
-        let (Some(&resource), Some(assigned)) = (ctx.resource_indexes.get(&id.resource), assigned) else { continue };
+        let Some(&resource) = ctx.resource_indexes.get(&id.resource) else { continue };
+        let Some(assigned) = assigned else { continue };
         let has_claim_there =
             ctx.claims_of(resource, id.number).iter().any(|live_claim| live_claim.key.node == assigned.node);
         if !has_claim_there && ctx.resources[resource].is_managed {
@@ -367,8 +368,8 @@ pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
 
 /// Chooses the executor, the node that runs the fence agents.
 ///
-/// It is never the victim. The planner prefers a node that is not to be fenced itself, did not fail with this level
-/// before, has no failed checks of these devices, runs resources, and holds few claims, in this order.
+/// It is never the node to be fenced. The planner prefers a node that is not to be fenced itself, did not fail with
+/// this level before, has no failed checks of these devices, runs resources, and holds few claims, in this order.
 fn choose_executor(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,

@@ -4,8 +4,8 @@
 //! next try of a failed live migration. This module also finds the node to which a resource sticks after it has moved,
 //! was moved by hand, or failed to move.
 //!
-//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the copy that is kept, and why; None: the
-//! scores decide.
+//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the copy that is kept, and why; None:
+//! the scores decide.
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -45,7 +45,8 @@ impl PlanContext<'_> {
             && (live_claim.claim.is_running() || self.state.needs_source_probe(live_claim.key))
     }
 
-    /// The node that counts as current for an uncloned resource, where its claims or its assignment may suggest another.
+    /// The node that counts as current for an uncloned resource, where its claims or its assignment may suggest
+    /// another.
     fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.state.feature_level < SECTIONS_LEVEL

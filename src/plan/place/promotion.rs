@@ -44,7 +44,8 @@ impl<'a> Placer<'_, 'a> {
                 continue;
             }
             let Some(mut score) = self.promotion_score(unit, clone, instance, node) else { continue };
-            // In a bundle the score of the node does not count, because nothing is known of the nodes inside containers.
+            // In a bundle the score of the node does not count, because nothing is known of the nodes inside
+            // containers.
             if self.ctx.clones[clone].bundle.is_none() {
                 score += node_scores[node];
             }
@@ -132,7 +133,8 @@ impl<'a> Placer<'_, 'a> {
         let own_number = if clone_info.spec.globally_unique && !is_scored_by_host { number } else { None };
         let attribute = promotion_attribute_name(ctx.resources[member].id, own_number);
         let mut value = ctx.label(node, &attribute);
-        // The promotion score of a copy inside a container moves with the container, so it may be stored on another node.
+        // The promotion score of a copy inside a container moves with the container, so it may be stored on another
+        // node.
         if value.is_none() && clone_info.bundle.is_some() && own_number.is_some() {
             value = ctx.nodes.indexes().find_map(|other_node| ctx.label(other_node, &attribute));
         }

@@ -174,7 +174,8 @@ impl Placer<'_, '_> {
         evicted
     }
 
-    /// Adds reservations for the uncloned resources that have none: the largest first, each on the fullest node with room.
+    /// Adds reservations for the uncloned resources that have none: the largest first, each on the fullest node with
+    /// room.
     pub fn pack_remaining(mut self, existing: &[Reservation]) -> Vec<Reservation> {
         let ctx = self.ctx;
         self.reserve(existing);

@@ -1,7 +1,7 @@
 //! Scores how well each node suits a resource, without regard to colocations.
 //!
-//! Input: the [`PlanContext`], a resource. Output: every part of its score on every node, passed to a callback (`sink`);
-//! [`base_scores`] adds them up. `explain` passes another sink, so that `why` shows exactly what was added.
+//! Input: the [`PlanContext`], a resource. Output: every part of its score on every node, passed to a callback
+//! (`sink`); [`base_scores`] adds them up. `explain` passes another sink, so that `why` shows exactly what was added.
 //!
 //! Semantics as in Pacemaker Explained, "Scores", "Location" and "Failure": minus infinity beats everything. A
 //! `Required` location is stricter than Pacemaker's `INFINITY`: it excludes the nodes that it does not name.
@@ -93,6 +93,7 @@ pub struct BaseScores {
     pub backoff: Option<(NodeIdx, u64)>,
 }
 
+/// Adds up the parts of a resource's scores.
 pub fn base_scores(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BaseScores {
     let node_count = ctx.nodes.len();
     let mut scores = NodeScores::filled(Score::ZERO, node_count);
@@ -160,6 +161,7 @@ pub fn has_other_eligible_node(ctx: &PlanContext<'_>, resource: ResourceIdx, nod
         .any(|eligible_node| *eligible_node != node)
 }
 
+/// The nodes that location constraints and node roles allow, whatever their present state.
 fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> {
     let mut scores = ctx.zero_scores();
     visit_location_parts(ctx, resource, &mut |node, delta, _| scores[node] += delta);
@@ -188,9 +190,9 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     if let [live_claim] = resource_info.claims.as_slice() {
         return Some(live_claim.node);
     }
-    // If it runs on several nodes, only the assignment says which of them counts. If it runs nowhere, it sticks to the node
-    // where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first node
-    // to boot would keep everything.
+    // If it runs on several nodes, only the assignment says which of them counts. If it runs nowhere, it sticks to the
+    // node where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first
+    // node to boot would keep everything.
     let node = ctx.assigned_node(resource)?;
     (!resource_info.claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
 }

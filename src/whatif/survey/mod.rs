@@ -6,8 +6,8 @@
 //! 1. List the parts that can be lost.
 //! 2. For every combination, find the remaining nodes (`connectivity`).
 //! 3. Group losses with the same effect (`equivalence`), and plan one loss of each group.
-//! 4. Report the unplaced resources, with the lines of the manifests that are the reason. A resource is not reported for
-//!    a loss if it is already unplaced after a smaller loss inside it.
+//! 4. Report the unplaced resources, with the lines of the manifests that are the reason. A resource is not reported
+//!    for a loss if it is already unplaced after a smaller loss inside it.
 //!
 //! Usually `plan::assign` alone is enough to judge a loss: it takes every node that can be proven off as off, and every
 //! resource with an assigned node as running. A property test compares this with the full simulation for every loss.

@@ -159,7 +159,8 @@ fn propagate_requirement(
     !unsupported_claims.is_empty() || !cancelled_migrations.is_empty()
 }
 
-/// Whether the `first` resource of an order goes on running for the instances of `then`. Computed once for all of these.
+/// Whether the `first` resource of an order goes on running for the instances of `then`. Computed once for all of
+/// these.
 struct RequirementSupport<'l> {
     predecessors: PredecessorIndex<'l>,
     needs_promoted: bool,

@@ -103,7 +103,8 @@ impl Placer<'_, '_> {
         for (id, assignment) in
             ctx.assignment.range(range_start..).take_while(|(id, _)| &id.resource == ctx.resources[first_member].id)
         {
-            let (Some(number), Some(&node)) = (id.number, ctx.node_indexes.get(&assignment.to.node)) else { continue };
+            let Some(number) = id.number else { continue };
+            let Some(&node) = ctx.node_indexes.get(&assignment.to.node) else { continue };
             // A copy that never ran there may as well start elsewhere.
             let has_run = ctx.stopped_at(first_member, node).is_some();
             if has_run && ctx.nodes[node].is_available() && clone_info.allows_number(number) {

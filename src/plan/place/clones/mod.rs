@@ -188,8 +188,8 @@ impl Placer<'_, '_> {
         slots: &CloneSlots,
     ) -> bool {
         let clone_info = &self.ctx.clones[clone];
-        // A failed copy goes to the best node like a new one. Copies of an anonymous clone are interchangeable, so there
-        // a failed copy may stay.
+        // A failed copy goes to the best node like a new one. Copies of an anonymous clone are interchangeable, so
+        // there a failed copy may stay.
         if !instance.is_healthy && clone_info.spec.globally_unique {
             return false;
         }
@@ -201,7 +201,8 @@ impl Placer<'_, '_> {
         }
         let current_score = scores.combined[instance.node] + scores.stickiness;
         let better_node_count = slots.free_nodes().filter(|node| scores.combined[*node] > current_score).count();
-        // For Pacemaker, each copy moves to any better node. Where every node has a copy, that would only renumber them.
+        // For Pacemaker, each copy moves to any better node. Where every node has a copy, that would only renumber
+        // them.
         if self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
             return better_node_count == 0;
         }

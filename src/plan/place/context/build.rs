@@ -19,6 +19,7 @@ use std::collections::{BTreeMap, btree_map};
 use std::iter::Peekable;
 
 impl<'a> PlanContext<'a> {
+    /// Indexes a spec and a state, and applies overrides, tickets and the loss of the quorum.
     pub fn new(spec: &'a Spec, state: &'a State) -> Self {
         let nodes = classify_nodes(spec, state);
         let node_indexes = nodes.iter_enumerated().map(|(index, node)| (node.id, index)).collect();
@@ -159,10 +160,8 @@ impl<'a> PlanContext<'a> {
         }
         let mut cursor = SortedNameCursor::new(&resource_ids);
         for (key, record) in &self.state.history {
-            let (Some(resource), Some(&node)) = (cursor.find(&key.instance.resource), self.node_indexes.get(&key.node))
-            else {
-                continue;
-            };
+            let Some(resource) = cursor.find(&key.instance.resource) else { continue };
+            let Some(&node) = self.node_indexes.get(&key.node) else { continue };
             if record.stopped && self.is_failure_remembered(resource, record) {
                 let message = format!("{} failed on {} (onFail: Stop)", key.instance, key.node);
                 self.resources[resource].stop_reason.get_or_insert(Reason::FailedBlocked { what: message });

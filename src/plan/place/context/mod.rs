@@ -133,8 +133,9 @@ pub struct CloneInfo<'a> {
     pub lacks_ticket: bool,
     /// Set if the clone represents a bundle: the bundle's name and definition.
     pub bundle: Option<(&'a ResourceId, &'a Bundle)>,
-    /// Only for a bundle: `connection` leads into its containers, `inner` is the resource that runs inside them.
+    /// Only for a bundle: the connection into its containers.
     pub connection: Option<ResourceIdx>,
+    /// Only for a bundle: the resource that runs inside its containers.
     pub inner_resource: Option<ResourceIdx>,
 }
 
@@ -171,6 +172,7 @@ impl<'a> PlanContext<'a> {
         self.iter_members(name).collect()
     }
 
+    /// The first of the [`members`](Self::members) behind a name.
     pub fn first_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
         self.iter_members(name).next()
     }
@@ -207,6 +209,7 @@ impl<'a> PlanContext<'a> {
         NodeScores::filled(Score::ZERO, self.nodes.len())
     }
 
+    /// The primitives of a unit, in order.
     pub fn members_of_unit(&self, unit: UnitIdx) -> Vec<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => vec![resource],

@@ -2,12 +2,12 @@
 //!
 //! Input: the [`PlanContext`]. Output: for every unit its [`PlacedInstance`]s: node, role and reason.
 //!
-//! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with. Equal
-//! ones follow the order of their documents, then their names. A unit's own scores are combined with those of its
+//! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with.
+//! Equal ones follow the order of their documents, then their names. A unit's own scores are combined with those of its
 //! `primaries`, the `preferences` of its dependants, and capacity.
 //!
-//! Choice of node: highest score, fewest instances, current node, name. A running instance stays where it is if no other
-//! node has a higher score and its own score is positive.
+//! Choice of node: highest score, fewest instances, current node, name. A running instance stays where it is if no
+//! other node has a higher score and its own score is positive.
 //!
 //! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per copy (see
 //! `explain`).
@@ -108,6 +108,7 @@ pub struct Placer<'w, 'a> {
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
+    /// A placer that has placed nothing yet. `traced_unit` is the unit that `explain` asks about.
     pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();

@@ -57,6 +57,7 @@ impl ColocationWalk {
         true
     }
 
+    /// Removes the last unit from the path.
     pub fn leave(&mut self) {
         self.path.pop();
     }
