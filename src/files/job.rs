@@ -19,11 +19,11 @@ pub struct Job {
     pub set: FileSetId,
     pub sets: Arc<FileSets>,
     pub node: NodeId,
-    pub places: Arc<ServicePlacements>,
-    pub usage: ServiceActivity,
-    pub errand: JobKind,
+    pub placements: Arc<ServicePlacements>,
+    pub activity: ServiceActivity,
+    pub kind: JobKind,
     /// Another node has refused the newest files.
-    pub doubted: bool,
+    pub refused_elsewhere: bool,
     /// The resources that have a claim on the node.
     pub claimed: BTreeSet<ResourceId>,
 }
@@ -118,7 +118,7 @@ impl Job {
         }
         let status = installer.transfer_paths(&self.sets, &self.node).and_then(|()| match set {
             Some(set) => installer.reconcile(self, set, &mut template_reads),
-            None if self.errand == JobKind::Abandon => installer.abandon(),
+            None if self.kind == JobKind::Abandon => installer.abandon(),
             None => installer.remove(),
         });
         let (note, has_files) = (installer.ledger.note.clone(), installer.ledger.usable_version().is_some());
@@ -138,7 +138,7 @@ impl<M: FileHost> Installer<'_, M> {
         let claimed_service =
             |ledger: &FileLedger| ledger.service.clone().filter(|service| job.claimed.contains(service));
         let Some(set) = set else {
-            let keeps_files = job.errand == JobKind::Abandon || planted(Planted::FilesLeaveEarly);
+            let keeps_files = job.kind == JobKind::Abandon || planted(Planted::FilesLeaveEarly);
             // A ledger of an older release does not name its service.
             let set_service = job.sets.sets.get(&self.id).and_then(|set| set.service.clone());
             let set_service =
@@ -170,8 +170,8 @@ impl<M: FileHost> Installer<'_, M> {
     }
 
     fn reconcile(&mut self, job: &Job, set: &FileSet, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
-        let is_cleanup = job.errand == JobKind::Cleanup;
-        if matches!(job.errand, JobKind::EndTrial | JobKind::Cleanup) {
+        let is_cleanup = job.kind == JobKind::Cleanup;
+        if matches!(job.kind, JobKind::EndTrial | JobKind::Cleanup) {
             self.update_progress(|progress| progress.on_trial = false)?;
         }
         if is_cleanup {
@@ -179,7 +179,7 @@ impl<M: FileHost> Installer<'_, M> {
         }
         let problem = self.prepare(job, set, template_reads).unwrap_or_else(|error| Some(FileStatus::Unfit(error)));
         let ledger = Arc::clone(&self.ledger);
-        let status = match (ledger.usable_version(), job.usage) {
+        let status = match (ledger.usable_version(), job.activity) {
             (None, _) | (_, ServiceActivity::Busy) => FileStatus::Deferred,
             (Some(version), ServiceActivity::Runs(role)) => {
                 self.reconcile_running(version, role, &set.on_change, is_cleanup)?
@@ -190,9 +190,9 @@ impl<M: FileHost> Installer<'_, M> {
             }
             // A service that runs here already may be found only with the files that it was started with.
             (Some(version), ServiceActivity::Unknown) if self.would_replace_a_file(version)? => FileStatus::Deferred,
-            (Some(version), usage) => {
+            (Some(version), activity) => {
                 let status = self.install_unless_edited(version, Role::Started, is_cleanup)?;
-                if usage == ServiceActivity::Idle {
+                if activity == ServiceActivity::Idle {
                     // Whoever starts the service now, it reads these files.
                     self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
                 }
@@ -223,7 +223,7 @@ impl<M: FileHost> Installer<'_, M> {
         set: &FileSet,
         template_reads: &mut TemplateReads,
     ) -> FileResult<Option<FileStatus>> {
-        let mut placements = Arc::clone(&job.places);
+        let mut placements = Arc::clone(&job.placements);
         // While a service moves, the files keep naming its last node.
         for (resource, node) in &self.ledger.last_nodes {
             if placements.get(resource).is_none_or(|placement| placement.node.is_none()) {
@@ -241,7 +241,7 @@ impl<M: FileHost> Installer<'_, M> {
             .iter()
             .filter_map(|name| Some((name.clone(), placements.get(name)?.node.clone()?)));
         let (version, installed_version) = (version?, self.progress.version);
-        let is_idle = matches!(job.usage, ServiceActivity::Idle | ServiceActivity::Unknown);
+        let is_idle = matches!(job.activity, ServiceActivity::Idle | ServiceActivity::Unknown);
         let awaits_mount = is_idle && !version.below_mount.is_empty();
         if self.ledger.newest.is_none() && !awaits_mount {
             self.adopt_matching_files(&version)?;
@@ -250,7 +250,7 @@ impl<M: FileHost> Installer<'_, M> {
         self.update_ledger(|ledger| {
             ledger.last_nodes = last_nodes.collect();
             ledger.set_newest(version, set.stamp, installed_version);
-            ledger.refused_elsewhere |= job.doubted;
+            ledger.refused_elsewhere |= job.refused_elsewhere;
             ledger.service = service;
         })?;
         if awaits_mount {

@@ -139,10 +139,10 @@ fn job(id: &FileSetId, sets: FileSets) -> Job {
         set: id.clone(),
         sets: Arc::new(sets),
         node: "n1".into(),
-        places: Arc::default(),
-        usage: ServiceActivity::Idle,
-        errand: JobKind::Reconcile,
-        doubted: false,
+        placements: Arc::default(),
+        activity: ServiceActivity::Idle,
+        kind: JobKind::Reconcile,
+        refused_elsewhere: false,
         claimed: Default::default(),
     }
 }
@@ -163,7 +163,7 @@ fn files_of_an_admin_are_never_overwritten_silently() {
         (adopting_job.run(&mut host).status, host.read_by_prefix("/etc/a")),
         (FileStatus::Edited("/etc/a".into()), "edit".into())
     );
-    let result = Job { errand: JobKind::Cleanup, ..adopting_job }.run(&mut host);
+    let result = Job { kind: JobKind::Cleanup, ..adopting_job }.run(&mut host);
     assert_eq!(
         (result.status, host.read_by_prefix("/etc/a"), host.backups),
         (FileStatus::Ready, "ours".into(), vec![file("edit")])
@@ -217,7 +217,7 @@ fn files_stay_until_their_service_has_stopped() {
 fn no_file_is_replaced_before_the_first_probe() {
     let mut host = host_with_admin_files();
     let takeover = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
-    let result = Job { usage: ServiceActivity::Unknown, ..takeover.clone() }.run(&mut host);
+    let result = Job { activity: ServiceActivity::Unknown, ..takeover.clone() }.run(&mut host);
     assert_eq!((result.status, host.read_by_prefix("/etc/a")), (FileStatus::Deferred, "mine".into()));
     assert_eq!((takeover.run(&mut host).status, host.read_by_prefix("/etc/a")), (FileStatus::Ready, "ours".into()));
 }
@@ -251,7 +251,7 @@ fn the_original_of_a_file_below_a_mount_is_kept() {
 fn a_service_that_runs_on_without_hafen_keeps_its_files() {
     let mut host = host_with_admin_files();
     job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "one")])).run(&mut host);
-    Job { errand: JobKind::Abandon, ..job(&db_set_id(), FileSets::default()) }.run(&mut host);
+    Job { kind: JobKind::Abandon, ..job(&db_set_id(), FileSets::default()) }.run(&mut host);
     assert_eq!(
         (host.read_by_prefix("/etc/a"), host.records.len(), host.backups),
         ("one".into(), 0, vec![file("mine")])
@@ -262,8 +262,7 @@ fn a_service_that_runs_on_without_hafen_keeps_its_files() {
 fn a_service_that_fails_on_trial_returns_to_files_that_no_node_has_refused() {
     let mut host = host_with_admin_files();
     for (text, refused_elsewhere) in [("good", false), ("bad", true), ("worse", false)] {
-        Job { doubted: refused_elsewhere, ..job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }
-            .run(&mut host);
+        Job { refused_elsewhere, ..job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", text)])) }.run(&mut host);
     }
     for (epoch, just_failed, text) in [(1, false, "worse"), (2, true, "good")] {
         let mut installer = Installer::open(&mut host, db_set_id()).unwrap();
@@ -282,7 +281,7 @@ fn a_failing_command_does_not_restore_files_that_name_a_lost_primary() {
     for node in ["n1", FAILS_READER_MARKER] {
         let placements =
             Arc::new([("db".into(), ServicePlacement { nodes: Vec::new(), node: Some(node.into()) })].into());
-        Job { places: placements, ..job(&id, host_sets.clone()) }.run(&mut host);
+        Job { placements, ..job(&id, host_sets.clone()) }.run(&mut host);
         assert_eq!(host.read_by_prefix("/etc/a"), node);
     }
 }
@@ -310,7 +309,7 @@ fn converge(host: &mut InMemoryFileHost, job: &Job) -> Result<FileStatus, String
             break;
         }
     }
-    Ok(Job { errand: JobKind::EndTrial, ..job.clone() }.run(host).status)
+    Ok(Job { kind: JobKind::EndTrial, ..job.clone() }.run(host).status)
 }
 
 fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
@@ -326,8 +325,8 @@ proptest! {
     #[test]
     fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
         let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };
-        let usage = if is_service_set { ServiceActivity::Runs(Role::Started) } else { ServiceActivity::Idle };
-        let commit = |files: &[_]| Job { usage, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
+        let activity = if is_service_set { ServiceActivity::Runs(Role::Started) } else { ServiceActivity::Idle };
+        let commit = |files: &[_]| Job { activity, ..job(&id, if files.is_empty() { FileSets::default() } else { file_sets(&id, files) }) };
         let mut host = host_with_admin_files();
         for (files, steps, fault_kind) in &interrupted_commits {
             (host.steps_left, host.is_full) = (Some(*steps), *fault_kind == 0);

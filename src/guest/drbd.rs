@@ -255,7 +255,7 @@ impl Work<'_> {
     }
 
     /// Takes this node's copies down before its host goes, so that the other node's writes do not wait for a time-out.
-    pub fn leave(&self) -> GuestResult {
+    pub fn take_down_pairs(&self) -> GuestResult {
         self.local_pairs().iter().try_for_each(|volume| self.take_down(volume))
     }
 }

@@ -50,12 +50,12 @@ pub struct Work<'a> {
 
 impl Work<'_> {
     /// Whether an action must wait for other work on its guest.
-    pub fn takes_turns(request: &AgentRequest) -> bool {
+    pub fn needs_lock(request: &AgentRequest) -> bool {
         request.epoch.is_some() && request.kind != ActionKind::Monitor
     }
 
     /// Runs an action, and returns its result as an OCF agent would.
-    pub fn act(&self, request: &AgentRequest) -> (ExecStatus, String) {
+    pub fn run_action(&self, request: &AgentRequest) -> (ExecStatus, String) {
         let (kind, has_claim, timeout) = (request.kind, request.epoch.is_some(), request.timeout);
         // A boot that was proven off stops guests that the log has forgotten.
         let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();

@@ -12,7 +12,7 @@ const SLOW_RECHECK: Duration = Duration::from_secs(5);
 
 impl Work<'_> {
     /// Returns the pause until the next round. None: only a change in the log needs one.
-    pub fn keep(&self) -> Option<Duration> {
+    pub fn reconcile(&self) -> Option<Duration> {
         let state = self.cluster.state();
         if state.is_unmanaged_on(self.name, self.node) {
             return None;

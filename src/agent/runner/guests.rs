@@ -30,7 +30,7 @@ impl AgentRunner {
 
     /// Runs a round of upkeep, and returns the pause until the next one.
     pub async fn reconcile_guest(&self, guest: &ResourceId) -> Option<Duration> {
-        self.inner.run_guest_work(guest, None, |work| work.keep()).await.unwrap_or(Some(TIMEOUT_GRACE))
+        self.inner.run_guest_work(guest, None, |work| work.reconcile()).await.unwrap_or(Some(TIMEOUT_GRACE))
     }
 
     pub async fn answer_guest_question(&self, guest: &ResourceId, question: GuestPeerRequest) -> GuestResult {
@@ -39,7 +39,8 @@ impl AgentRunner {
 
     pub async fn leave_drbd_pairs(&self, guest: &ResourceId) -> GuestResult {
         let result =
-            tokio::time::timeout(LEAVE_TIMEOUT, self.inner.run_guest_work(guest, None, |work| work.leave())).await;
+            tokio::time::timeout(LEAVE_TIMEOUT, self.inner.run_guest_work(guest, None, |work| work.take_down_pairs()))
+                .await;
         result.map_err(|_| "it did not end in time".to_owned()).flatten().flatten()
     }
 }
@@ -56,7 +57,7 @@ impl RunnerInner {
         let guest_lock = Arc::clone(
             self.guests.guest_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(guest.clone()).or_default(),
         );
-        let lock_guard = if request.is_none_or(Work::takes_turns) { Some(guest_lock.lock_owned().await) } else { None };
+        let lock_guard = if request.is_none_or(Work::needs_lock) { Some(guest_lock.lock_owned().await) } else { None };
         let (config, instance) = (&self.config, InstanceId::plain(guest.clone()));
         let migration_kind = request.map(|request| request.kind).filter(|kind| *kind == ActionKind::MigrateTo);
         let host = LocalHost {
@@ -85,7 +86,7 @@ impl RunnerInner {
         let timeout = request.timeout + TIMEOUT_GRACE + if needs_images { IMAGE_TIMEOUT } else { Duration::ZERO };
         match tokio::time::timeout(
             timeout,
-            self.run_guest_work(name, Some(request), move |work| work.act(&owned_request)),
+            self.run_guest_work(name, Some(request), move |work| work.run_action(&owned_request)),
         )
         .await
         {

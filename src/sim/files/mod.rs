@@ -56,7 +56,7 @@ impl Sim {
 
     pub fn run_file_job(&mut self, host: usize, daemon_id: u64, job: &Job) {
         let Some(result) = self.with_disk(host, |memory| job.run(memory)) else { return };
-        self.trace_detail(|| format!("n{} tends {} ({:?}): {:?}", host + 1, job.set, job.usage, result.status));
+        self.trace_detail(|| format!("n{} tends {} ({:?}): {:?}", host + 1, job.set, job.activity, result.status));
         let delay = self.rng.range(1, 60);
         self.enqueue(
             delay,

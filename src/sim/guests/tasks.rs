@@ -169,7 +169,7 @@ impl Sim {
         };
         let (host, kind) = (task.host, task.kind.clone());
         let needs_lock = match &kind {
-            GuestTaskKind::Action(_, request) => Work::takes_turns(request),
+            GuestTaskKind::Action(_, request) => Work::needs_lock(request),
             GuestTaskKind::Reconcile | GuestTaskKind::AnswerPeer(..) => true,
             GuestTaskKind::FencePeerHandler => false,
         };
@@ -196,8 +196,8 @@ impl Sim {
         };
         let work = Work { host: &replay, cluster: &replay, name: &guest_id(), node: &node };
         let result = match &kind {
-            GuestTaskKind::Action(op, request) => TaskResult::ActionFinished(*op, work.act(request)),
-            GuestTaskKind::Reconcile => TaskResult::Reconciled(work.keep()),
+            GuestTaskKind::Action(op, request) => TaskResult::ActionFinished(*op, work.run_action(request)),
+            GuestTaskKind::Reconcile => TaskResult::Reconciled(work.reconcile()),
             GuestTaskKind::AnswerPeer(asker, question) => TaskResult::Answered(*asker, work.answer(question)),
             GuestTaskKind::FencePeerHandler => {
                 TaskResult::HandlerDecided(FencePeerVerdict::request(&replay, &node, &disk_id()))
