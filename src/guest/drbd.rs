@@ -1,19 +1,21 @@
-//! Disks on two nodes: what DRBD is told, and when. `state::disks` has the rules about copies that are behind.
+//! Disks that DRBD replicates between two nodes: which requests it gets, and when. Such a disk is called a pair.
+//! `state::disks` has the rules about replicas that are behind.
 
+use crate::disks::OwnedVolume;
 use crate::{
-    DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestResult, GuestVolume,
-    RETRY_INTERVAL, SETTLE_TIMEOUT, VolumeStage, Work, ensure,
+    Attempt, DiskError, DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestError,
+    GuestResult, GuestVolume, RETRY_INTERVAL, SETTLE_TIMEOUT, VolumeStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::GuestDisk;
-use hafen_model::{DiskId, NodeId};
+use hafen_model::{DiskId, LogIndex, NodeId};
 use hafen_state::{DiskReplicaState, DiskReport, Refusal};
 use std::time::Duration;
 
-/// The answer to DRBD's handler, which runs when a primary has lost its peer. Writes wait for it.
+/// The answer to DRBD's `fence-peer` handler, which runs when a primary has lost its peer. Writes are blocked until then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FencePeerVerdict {
-    /// The log says that the other copy is behind.
+    /// The log says that the other replica is behind.
     ResumeWrites,
     /// The handler must ask again: DRBD itself asks only once.
     AskAgain,
@@ -21,6 +23,7 @@ pub enum FencePeerVerdict {
 }
 
 impl FencePeerVerdict {
+    /// Asks the log to record that the other replica of a disk is behind.
     pub fn request(cluster: &dyn GuestClusterView, node: &NodeId, disk: &DiskId) -> Self {
         let state = cluster.state();
         let Some(peer) = state.disks.get(disk).and_then(|record| record.place.peer_of(node)) else {
@@ -31,7 +34,7 @@ impl FencePeerVerdict {
         }
         match cluster.report_disk(disk, DiskReport::Behind(peer.clone())) {
             Ok(()) => Self::ResumeWrites,
-            // The guest stands still here, and the move may yet succeed.
+            // In the wrong phase the guest is paused here, and its migration may still succeed.
             Err(DiskReportError::NoAnswer | DiskReportError::Refused(Refusal::WrongPhase { .. })) => Self::AskAgain,
             Err(DiskReportError::Refused(_)) => Self::Refuse,
         }
@@ -39,146 +42,184 @@ impl FencePeerVerdict {
 }
 
 impl Work<'_> {
-    /// The guest's pairs that have a copy on this node.
+    /// The guest's pairs that have a replica on this node.
     pub(super) fn local_pairs(&self) -> Vec<GuestVolume> {
         let state = self.cluster.state();
         let local_disks = state.disks_of(self.name).filter(|(_, record)| record.place.peer_of(self.node).is_some());
         local_disks.map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() }).collect()
     }
 
-    fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, String> {
-        volume.record.place.peer_of(self.node).ok_or_else(|| format!("{} has no copy of it", self.node))
+    /// The node with the other replica.
+    fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
+        volume.record.place.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOn(self.node.clone()))
     }
 
     fn report_peer_behind(&self, volume: &GuestVolume) -> GuestResult {
         self.report_disk(&volume.id, DiskReport::Behind(self.peer(volume)?.clone()))
     }
 
-    fn drbd_status(&self, volume: &GuestVolume) -> Result<DrbdStatus, String> {
-        self.host.drbd_status(volume)?.ok_or_else(|| "DRBD does not have it".into())
+    /// The status of a pair that must be up on this node.
+    fn require_drbd_status(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
+        Ok(self.host.drbd_status(volume)?.ok_or(DiskError::UnknownToDrbd)?)
     }
 
-    /// Makes this node's copy the primary, and fills a new pair.
+    /// Promotes this node's replica, and writes the image of a new pair.
     pub(super) fn open_pair(&self, volume: &GuestVolume, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let id = &volume.id;
         if !volume.record.created {
             self.begin_disk_creation(id, disk)?;
         }
-        self.retry_until_ok((timeout, RETRY_INTERVAL), || {
-            let drbd_status = self.ensure_up(&self.volume(id)?)?;
-            self.promote(&self.volume(id)?, drbd_status)
+        self.retry(timeout, RETRY_INTERVAL, || {
+            let status = self.ensure_up(&self.volume(id)?)?;
+            self.try_promote(&self.volume(id)?, status)
         })?;
         let volume = self.volume(id)?;
-        let Some(size) = volume.record.size.filter(|_| !volume.record.created) else { return Ok(()) };
-        // A peer with a volume that was made has said so before it connected, and then this is refused.
+        if volume.record.created {
+            return Ok(());
+        }
+        let Some(size) = volume.record.size else { return Ok(()) };
+        // If the peer has a complete volume, it has reported that before it connected, and the log refuses this report.
         self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
         self.fill_from_image(&volume, disk, size)
     }
 
-    /// The inner error may pass.
-    fn promote(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> Result<GuestResult, String> {
-        let (record, peer) = (&volume.record, self.peer(volume)?);
-        if drbd_status.is_primary {
-            return Ok(Ok(()));
+    fn try_promote(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<Attempt> {
+        let peer = self.peer(volume)?;
+        if status.is_primary {
+            Ok(Attempt::Done(()))
+        } else if volume.record.created {
+            self.try_promote_existing(volume, peer, status)
+        } else {
+            self.try_promote_new(volume, peer, status)
         }
-        if !record.created {
-            // The peer has looked at its own volume before it says so. DRBD may have it from an earlier cluster.
-            let (peer_state, peer_error) = record
-                .copies
-                .get(peer)
-                .map_or((DiskReplicaState::Down, ""), |peer_copy| (peer_copy.state, &peer_copy.error));
-            if drbd_status.peer.is_none() || peer_state == DiskReplicaState::Down {
-                return Ok(Err(format!("a new disk needs {peer} too, which is not ready. {peer_error}")));
-            }
-            self.report_disk(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
-            self.report_peer_behind(volume)?;
-            return Ok(self.host.drbd(volume, DrbdRequest::Promote { force: !drbd_status.is_peer_up_to_date() }));
-        }
-        let check_usable = |disk_state: DrbdDiskState| match disk_state {
-            DrbdDiskState::UpToDate => Ok(()),
-            DrbdDiskState::Consistent | DrbdDiskState::Outdated if record.is_peer_behind(self.node) => Ok(()),
-            DrbdDiskState::Consistent | DrbdDiskState::Outdated => {
-                Err(format!("the copy on {peer} may be newer, and does not connect"))
-            }
-            DrbdDiskState::Inconsistent | DrbdDiskState::Diskless => Err("this copy is not whole".to_owned()),
-        };
-        if let Err(error) = check_usable(drbd_status.disk_state) {
-            return Ok(Err(error));
-        }
-        // This node has the only claim, so a peer that seems to be primary is off.
-        let is_without_peer = drbd_status.peer.is_none_or(|(is_peer_primary, _)| is_peer_primary);
-        if is_without_peer || !drbd_status.is_peer_up_to_date() {
-            self.report_peer_behind(volume)?;
-        }
-        if !is_without_peer {
-            return Ok(self.host.drbd(volume, DrbdRequest::Promote { force: false }));
-        }
-        self.host.drbd(volume, DrbdRequest::Disconnect)?;
-        // A sync may have begun in between.
-        let disk_state = self.drbd_status(volume)?.disk_state;
-        Ok(check_usable(disk_state).and_then(|()| {
-            self.host.drbd(volume, DrbdRequest::Promote { force: disk_state == DrbdDiskState::Outdated })
-        }))
     }
 
-    /// Brings this node's copy up, and lets it connect.
-    pub(super) fn ensure_up(&self, volume: &GuestVolume) -> Result<DrbdStatus, String> {
+    /// Promotes the replica of a pair that has no data yet. This needs both nodes.
+    fn try_promote_new(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<Attempt> {
+        let record = &volume.record;
+        // A connection is not enough, because the peer's DRBD may still have a volume of an earlier cluster. The peer
+        // reports its replica only after it has checked that volume.
+        let peer_replica = record.copies.get(peer);
+        if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
+            let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
+            return Ok(Attempt::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
+        }
+        self.report_disk(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
+        self.report_peer_behind(volume)?;
+        let force = !status.is_peer_up_to_date();
+        Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+    }
+
+    /// Promotes the replica of a pair that has data, if this replica has the newest data.
+    fn try_promote_existing(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<Attempt> {
+        if let Err(error) = self.check_has_newest_data(volume, peer, status.disk_state) {
+            return Ok(Attempt::Retry(error.into()));
+        }
+        // This node has the only claim, so a peer that still seems to be primary is powered off.
+        let has_peer = status.peer.is_some_and(|peer| !peer.is_primary);
+        if !has_peer || !status.is_peer_up_to_date() {
+            self.report_peer_behind(volume)?;
+        }
+        if has_peer {
+            return Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
+        }
+        self.host.drbd(volume, DrbdRequest::Disconnect)?;
+        // A resync may have begun before the disconnect, so the state is read again.
+        let disk_state = self.require_drbd_status(volume)?.disk_state;
+        if let Err(error) = self.check_has_newest_data(volume, peer, disk_state) {
+            return Ok(Attempt::Retry(error.into()));
+        }
+        let force = disk_state == DrbdDiskState::Outdated;
+        Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+    }
+
+    fn check_has_newest_data(
+        &self,
+        volume: &GuestVolume,
+        peer: &NodeId,
+        disk_state: DrbdDiskState,
+    ) -> Result<(), DiskError> {
+        match disk_state {
+            DrbdDiskState::UpToDate => Ok(()),
+            DrbdDiskState::Consistent | DrbdDiskState::Outdated if volume.record.is_peer_behind(self.node) => Ok(()),
+            DrbdDiskState::Consistent | DrbdDiskState::Outdated => {
+                Err(DiskError::PeerMayBeNewer { peer: peer.clone() })
+            }
+            DrbdDiskState::Inconsistent | DrbdDiskState::Diskless => Err(DiskError::ReplicaIncomplete),
+        }
+    }
+
+    /// Brings this node's replica up, and lets it connect.
+    pub(super) fn ensure_up(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
         let record = &volume.record;
         if !record.created
-            && let Some((VolumeStage::Ready, size)) = self.owned_volume_state(volume)?
+            && let Some(OwnedVolume { stage: VolumeStage::Ready, size }) = self.find_owned_volume(volume)?
         {
             self.report_disk(&volume.id, DiskReport::Made(size))?;
         }
-        let wipe_note = record.behind.get(self.node).filter(|behind| behind.doubted).map(|behind| behind.noted_at);
-        let drbd_status = match self.host.drbd_status(volume)? {
-            Some(drbd_status)
-                if drbd_status.is_primary
-                    || wipe_note.is_none() && drbd_status.disk_state != DrbdDiskState::Diskless =>
-            {
-                drbd_status
-            }
-            _ => {
+        let behind = record.behind.get(self.node);
+        // The log entry since which the data of this replica cannot be trusted.
+        let untrusted_since = behind.filter(|behind| behind.doubted).map(|behind| behind.noted_at);
+        let status = match self.host.drbd_status(volume)? {
+            Some(status) if status.is_primary => status,
+            Some(status) if untrusted_since.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
+            Some(_) | None => {
                 self.take_down(volume)?;
-                if let Some(note) = wipe_note {
-                    self.report_disk(&volume.id, DiskReport::Wipes { noted_at: note })?;
-                    if self.owned_volume_state(volume)?.is_some() {
-                        self.host.set_stage(volume, VolumeStage::Allocated)?;
-                    }
-                    self.report_disk(&volume.id, DiskReport::Wiped { noted_at: note })?;
+                if let Some(noted_at) = untrusted_since {
+                    self.wipe(volume, noted_at)?;
                 }
                 self.bring_up(volume)?;
-                self.drbd_status(volume)?
+                self.require_drbd_status(volume)?
             }
         };
-        if drbd_status.is_standalone {
-            let discard = record.behind.contains_key(self.node) && record.peer_behind_note(self.node).is_none();
-            self.host.drbd(volume, DrbdRequest::Connect { discard: discard && !drbd_status.is_primary })?;
+        if status.is_standalone {
+            let discard = behind.is_some() && record.peer_behind_note(self.node).is_none() && !status.is_primary;
+            self.host.drbd(volume, DrbdRequest::Connect { discard })?;
         }
-        Ok(drbd_status)
+        Ok(status)
     }
 
-    fn bring_up(&self, volume: &GuestVolume) -> GuestResult {
-        let (id, record, existing) = (&volume.id, &volume.record, self.owned_volume_state(volume)?);
-        if record.created && existing.is_none_or(|(stage, _)| stage == VolumeStage::Allocated) {
-            if !record.behind.contains_key(self.node) {
-                self.report_disk(id, DiskReport::Behind(self.node.clone()))?;
-            }
-            let (state, peer) = (self.cluster.state(), self.peer(volume)?);
-            let has_data = state.disks.get(id).is_some_and(|record| state.has_usable_replica(record, peer));
-            ensure(has_data, || format!("this copy is missing; it is made anew when {peer} has the data"))?;
+    /// Marks this node's replica as empty, so that it gets new metadata and a full resync.
+    fn wipe(&self, volume: &GuestVolume, noted_at: LogIndex) -> GuestResult {
+        self.report_disk(&volume.id, DiskReport::Wipes { noted_at })?;
+        if self.find_owned_volume(volume)?.is_some() {
+            self.host.set_stage(volume, VolumeStage::Allocated)?;
         }
-        match existing {
-            Some((VolumeStage::Formatted, _)) if record.created => self.host.set_stage(volume, VolumeStage::Ready)?,
-            Some((VolumeStage::Ready | VolumeStage::Formatted, _)) => {}
-            Some((VolumeStage::Allocated, _)) | None => {
-                let size = record.size.ok_or("nobody has begun to make it")?;
-                if existing.is_none() {
-                    self.host.create_volume(volume, size)
+        self.report_disk(&volume.id, DiskReport::Wiped { noted_at })
+    }
+
+    /// Reports that this node's replica has no data, and checks that the peer can provide it.
+    fn prepare_full_resync(&self, volume: &GuestVolume) -> GuestResult {
+        if !volume.record.behind.contains_key(self.node) {
+            self.report_disk(&volume.id, DiskReport::Behind(self.node.clone()))?;
+        }
+        let state = self.cluster.state();
+        let peer = self.peer(volume)?;
+        if !state.disks.get(&volume.id).is_some_and(|record| state.has_usable_replica(record, peer)) {
+            return Err(DiskError::ReplicaMissing { peer: peer.clone() }.into());
+        }
+        Ok(())
+    }
+
+    /// Creates and formats the volume if necessary, and attaches it to DRBD.
+    fn bring_up(&self, volume: &GuestVolume) -> GuestResult {
+        let record = &volume.record;
+        let stage = self.find_owned_volume(volume)?.map(|existing| existing.stage);
+        if record.created && matches!(stage, None | Some(VolumeStage::Allocated)) {
+            self.prepare_full_resync(volume)?;
+        }
+        match stage {
+            Some(VolumeStage::Formatted) if record.created => self.host.set_stage(volume, VolumeStage::Ready)?,
+            Some(VolumeStage::Ready | VolumeStage::Formatted) => {}
+            Some(VolumeStage::Allocated) | None => {
+                let size = record.size.ok_or(DiskError::CreationNotBegun)?;
+                if stage.is_none() {
+                    self.host.create_volume(volume, size)?;
                 } else {
-                    self.host.extend_volume(volume, size)
-                }?;
+                    self.host.extend_volume(volume, size)?;
+                }
                 self.host.drbd(volume, DrbdRequest::Format)?;
                 self.host.set_stage(volume, VolumeStage::Formatted)?;
             }
@@ -186,17 +227,22 @@ impl Work<'_> {
         self.host.drbd(volume, DrbdRequest::Up)
     }
 
+    /// Takes this node's replica down, if the disk is a pair and is up.
     pub(super) fn take_down(&self, volume: &GuestVolume) -> GuestResult {
-        match volume.record.place.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
-            true => self.host.drbd(volume, DrbdRequest::Down),
-            false => Ok(()),
+        if volume.record.place.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
+            self.host.drbd(volume, DrbdRequest::Down)?;
         }
+        Ok(())
     }
 
-    /// Tells the log which copy is behind or has caught up. `replica` must be newer than `volume`.
+    /// Reports which replica is behind or has caught up. `drbd_status` must have been read after `volume`.
     pub(super) fn report_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
-        let (id, record, peer) = (&volume.id, &volume.record, self.peer(volume)?);
-        if let Some(behind) = record.behind.get(peer).filter(|behind| !behind.doubted && drbd_status.is_in_sync()) {
+        let GuestVolume { id, record } = volume;
+        let peer = self.peer(volume)?;
+        if let Some(behind) = record.behind.get(peer)
+            && !behind.doubted
+            && drbd_status.is_in_sync()
+        {
             return self.report_disk(id, DiskReport::CaughtUp { node: peer.clone(), noted_at: behind.noted_at });
         }
         if !drbd_status.is_primary || record.behind.contains_key(self.node) {
@@ -206,7 +252,8 @@ impl Work<'_> {
         if drbd_status.disk_state == DrbdDiskState::Diskless {
             self.report_disk(id, DiskReport::Behind(self.node.clone()))
         } else if drbd_status.is_suspended && drbd_status.peer.is_none() {
-            self.report_peer_behind(volume).and_then(|()| self.host.drbd(volume, DrbdRequest::ResumeWrites))
+            self.report_peer_behind(volume)?;
+            self.host.drbd(volume, DrbdRequest::ResumeWrites)
         } else if !drbd_status.is_peer_up_to_date() && !record.is_peer_behind(self.node) {
             self.report_peer_behind(volume)
         } else {
@@ -214,6 +261,7 @@ impl Work<'_> {
         }
     }
 
+    /// Fails all writes of the guest that DRBD blocks.
     pub(super) fn abandon_suspended(&self) -> GuestResult {
         for volume in self.local_pairs() {
             if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_suspended) {
@@ -223,11 +271,12 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Demotes the copies of a guest whose process is gone.
+    /// Demotes the replicas of a guest whose process is gone.
     pub(super) fn demote_pairs(&self) -> GuestResult {
-        self.local_pairs()
-            .iter()
-            .try_for_each(|volume| self.retry_until_ok((SETTLE_TIMEOUT, RETRY_INTERVAL), || Ok(self.demote(volume))))
+        for volume in self.local_pairs() {
+            self.retry(SETTLE_TIMEOUT, RETRY_INTERVAL, || Ok(Attempt::retry_on_error(self.demote(&volume))))?;
+        }
+        Ok(())
     }
 
     pub(super) fn demote(&self, volume: &GuestVolume) -> GuestResult {
@@ -239,7 +288,7 @@ impl Work<'_> {
         }
         self.host.drbd(volume, DrbdRequest::Demote)?;
         if drbd_status.allows_two_primaries {
-            // The upkeep of both nodes repeats this until it works.
+            // Reconciliation on both nodes repeats this until it works.
             self.forbid_two_primaries(volume).ok();
         }
         Ok(())
@@ -251,11 +300,14 @@ impl Work<'_> {
         }
         self.host
             .drbd(volume, DrbdRequest::AllowTwo(false))
-            .map_err(|error| format!("two primaries are still allowed: {error}"))
+            .map_err(|error| GuestError::ForbidTwoPrimaries(Box::new(error)))
     }
 
-    /// Takes this node's copies down before its host goes, so that the other node's writes do not wait for a time-out.
+    /// Takes this node's replicas down before it leaves, so that the other node's writes do not wait for a time-out.
     pub fn take_down_pairs(&self) -> GuestResult {
-        self.local_pairs().iter().try_for_each(|volume| self.take_down(volume))
+        for volume in self.local_pairs() {
+            self.take_down(&volume)?;
+        }
+        Ok(())
     }
 }

@@ -1,61 +1,59 @@
-//! What the work on a guest needs of its host and of the cluster. Every call ends in a limited time.
+//! What a [`Work`](crate::Work) needs from its host and from the cluster. Every call has a time limit.
 
+use crate::{DiskReportError, GuestResult, PeerRefusal};
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
-use hafen_state::{DiskRecord, DiskReport, Refusal, State};
+use hafen_state::{DiskRecord, DiskReport, State};
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The error is a text for people. It does not say that the call had no effect.
-pub type GuestResult = Result<(), String>;
-
-/// One host, for one guest.
+/// The operations of one host on one guest.
 pub trait GuestHost {
     /// Monotonic time.
     fn now(&self) -> Duration;
     fn sleep(&self, duration: Duration) -> GuestResult;
 
     /// Whether the guest has a process here.
-    fn has_process(&self, guest: &Guest) -> Result<bool, String>;
+    fn has_process(&self, guest: &Guest) -> GuestResult<bool>;
     /// Sends SIGKILL, and does not wait.
     fn kill(&self, guest: &Guest) -> GuestResult;
-    /// The mark that a process of the guest, if there is one, has not gone on yet. It lasts until the host boots.
-    fn is_marked_unresumed(&self) -> Result<bool, String>;
+    /// Whether the guest's process, if there is one, was never resumed. The mark lasts until the host reboots.
+    fn is_marked_unresumed(&self) -> GuestResult<bool>;
     fn set_unresumed_mark(&self, marked: bool) -> GuestResult;
-    /// Checks that libvirt answers and that bridges and devices are there, and provides the CD-ROMs. For a guest that
-    /// `arrives` from another host, its memory must be free too.
-    fn prepare_host(&self, guest: &Guest, is_incoming: bool) -> GuestResult;
+    /// Checks that libvirt answers and that bridges and devices exist, and provides the CD-ROMs. For an incoming
+    /// migration, it also checks that enough memory is free.
+    fn prepare_host(&self, guest: &Guest, start: StartKind) -> GuestResult;
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult;
-    fn is_paused(&self, guest: &Guest) -> Result<bool, String>;
+    fn is_paused(&self, guest: &Guest) -> GuestResult<bool>;
 
-    /// Begins `virsh migrate`, which goes on without this daemon. `ticket` names the move.
+    /// Starts `virsh migrate`, which outlives this daemon.
     fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult;
-    /// The last move that began here, until it is forgotten.
-    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String>;
+    /// The id and progress of the last migration from this host, until [`Self::forget_migration`] is called.
+    fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>>;
     fn forget_migration(&self) -> GuestResult;
 
-    /// None: the place can be read, and the disk is not there.
-    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String>;
-    /// Makes a volume at [`VolumeStage::Allocated`].
+    /// None: the storage is readable, and the volume does not exist.
+    fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>>;
+    /// Creates a volume at [`VolumeStage::Allocated`].
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     /// Marks a volume as this cluster's.
     fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult;
     /// Gives a volume at least this size.
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult;
-    /// What uses a volume: a process, or one of these resources by a path that leads to it.
+    /// Describes what uses a volume: a process, or one of these resources by a path that leads to it.
     fn volume_user(&self, volume: &GuestVolume, resource_paths: &[(ResourceId, String)]) -> Option<String>;
     /// Fetches and checks an image, and returns the size of the disk in it.
-    fn fetch_image(&self, image: &DiskImage) -> Result<SizeMib, String>;
-    /// Writes a fetched image, and tells the percentage now and then.
+    fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib>;
+    /// Writes a fetched image, and calls `progress` with the percentage at intervals.
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, progress: &dyn Fn(u8)) -> GuestResult;
-    /// Writes a number beside a disk in a folder. A node that reads it shares the folder.
+    /// Writes a number next to a disk file. A node that can read the number shares the directory.
     fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult;
-    fn read_share_token(&self, volume: &GuestVolume) -> Result<Option<LogIndex>, String>;
+    fn read_share_token(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>>;
 
-    /// None: DRBD does not have this pair here.
-    fn drbd_status(&self, volume: &GuestVolume) -> Result<Option<DrbdStatus>, String>;
+    /// None: the DRBD resource is not up on this host.
+    fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>>;
     fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult;
 }
 
@@ -63,35 +61,34 @@ pub trait GuestHost {
 pub trait GuestClusterView {
     fn state(&self) -> Arc<State>;
     fn is_isolated(&self) -> bool;
-    /// Returns when this node's state has the report.
+    /// Proposes a report to the log, and returns when this node has applied it.
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError>;
-    /// The outer error: the node could not be asked.
-    fn ask_peer(&self, node: &NodeId, guest: &ResourceId, request: GuestPeerRequest) -> Result<GuestResult, String>;
+    /// Sends a request to another node. An error means that no response arrived.
+    fn ask_peer(&self, node: &NodeId, guest: &ResourceId, request: GuestPeerRequest) -> GuestResult<GuestPeerResponse>;
 }
 
-/// Why a report is not known to count.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum DiskReportError {
-    #[error("{0}")]
-    Refused(Refusal),
-    #[error("the cluster does not answer")]
-    NoAnswer,
+/// How a guest comes to run on a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum StartKind {
+    Boot,
+    IncomingMigration,
 }
+
+/// The response to a [`GuestPeerRequest`].
+pub type GuestPeerResponse = Result<(), PeerRefusal>;
 
 /// What one node asks another about a guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestPeerRequest {
-    /// Get ready for the move that this entry of the log began.
+    /// Prepare to receive the migration that this log entry began.
     Prepare(LogIndex),
-    Shares {
-        disk: DiskId,
-        token: LogIndex,
-    },
+    /// Confirm that this token is visible next to the disk's file.
+    Shares { disk: DiskId, token: LogIndex },
 }
 
 #[derive(Debug, Clone, Copy)]
 pub enum LibvirtRequest<'a> {
-    /// Starts a process that stands still.
+    /// Starts a paused process.
     Create,
     Resume,
     /// Presses the power button.
@@ -103,13 +100,14 @@ pub enum LibvirtRequest<'a> {
     Resize(&'a GuestVolume, SizeMib),
 }
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub enum MigrationProgress {
     Running,
-    /// How `virsh` ended. An unknown end is an error.
+    /// The result of `virsh migrate`. An unknown result is an error.
     Ended(GuestResult),
 }
 
+/// A disk with its record in the log.
 #[derive(Debug, Clone)]
 pub struct GuestVolume {
     pub id: DiskId,
@@ -123,7 +121,7 @@ pub struct VolumeInfo {
     pub size: SizeMib,
 }
 
-/// How far a volume has come. The volume itself carries this.
+/// How far the creation of a volume has progressed. This is stored with the volume, not in the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeStage {
     Allocated,
@@ -132,23 +130,30 @@ pub enum VolumeStage {
     Ready,
 }
 
-/// A pair as DRBD on one node sees it.
+/// The status of a replicated disk, as DRBD on one node reports it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DrbdStatus {
     pub is_primary: bool,
     pub disk_state: DrbdDiskState,
-    /// Whether the other node is primary, and its copy. None: they are not connected.
-    pub peer: Option<(bool, DrbdDiskState)>,
+    /// None: the nodes are not connected.
+    pub peer: Option<DrbdPeer>,
     /// It does not try to connect.
     pub is_standalone: bool,
-    /// Writes wait for the answer of the handler.
+    /// Writes are blocked until the `fence-peer` handler answers.
     pub is_suspended: bool,
     pub allows_two_primaries: bool,
 }
 
+/// The other node of a replicated disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct DrbdPeer {
+    pub is_primary: bool,
+    pub disk_state: DrbdDiskState,
+}
+
 impl DrbdStatus {
     pub fn is_peer_up_to_date(&self) -> bool {
-        self.peer.is_some_and(|(_, disk_state)| disk_state == DrbdDiskState::UpToDate)
+        self.peer.is_some_and(|peer| peer.disk_state == DrbdDiskState::UpToDate)
     }
 
     pub fn is_in_sync(&self) -> bool {
@@ -168,11 +173,11 @@ pub enum DrbdDiskState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrbdRequest {
-    /// Writes new metadata, by which the copy has no data.
+    /// Writes new metadata, which marks the replica as having no data.
     Format,
     Up,
     Down,
-    /// `discard`: if both copies have changed, this one gives way.
+    /// `discard`: if both replicas have changed, the changes of this one are discarded.
     Connect {
         discard: bool,
     },
@@ -181,9 +186,10 @@ pub enum DrbdRequest {
         force: bool,
     },
     Demote,
+    /// Sets `allow-two-primaries`, which a live migration needs.
     AllowTwo(bool),
     ResumeWrites,
-    /// Detaches the copy, and fails the writes that wait.
+    /// Detaches the replica, and fails the blocked writes.
     Abandon,
     /// Fails if the device stays smaller.
     Resize(SizeMib),

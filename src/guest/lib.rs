@@ -1,46 +1,55 @@
-//! Guests: what one node does to start, stop and move a virtual machine, and to keep its disks.
+//! Guests: what one node does to start, stop and migrate a virtual machine, and to maintain its disks.
 //!
-//! Input → output: an action under a claim, a question of another node, or a round of upkeep → calls of a [`GuestHost`] and
-//! reports to the [`GuestClusterView`]. The daemon and the simulator each bring their own pair of those.
+//! Input → output: an action under a claim, a request of another node, or a periodic reconciliation → calls of a
+//! [`GuestHost`] and reports to a [`GuestClusterView`]. The daemon and the simulator each implement both traits.
 //!
 //! Invariants:
-//! - libvirt may carry out a request long after its caller has given up. So every new process begins standing still,
-//!   with a mark that says so, and goes on only under a claim that allows it;
-//! - until the log says `Migrated`, the source's process is the guest; from then on the target's is. The source says
-//!   so only after `virsh migrate` has ended with 0 and its process is gone;
+//! - libvirt may carry out a request long after its caller has given up. So every new process starts paused, with a mark
+//!   that says so, and is resumed only under a claim that allows it;
+//! - until the log says `Migrated`, the source's process is the guest; from then on the target's is. The source reports
+//!   this only after `virsh migrate` has exited with 0 and its process is gone;
 //! - a guest runs if its process does. Monitors and forced stops need no libvirt.
 //!
-//! The caller runs one piece of work for a guest at a time, apart from monitors and claimless probes.
+//! The caller runs one operation on a guest at a time, apart from monitors and probes without a claim.
 //!
-//! Files: `host` (what this module needs), `life` (start, stop, probe), `moves`, `disks` (make, grow, destroy), `pairs`
-//! (DRBD), `upkeep` (repairs between actions).
+//! Files: `host` (the traits), `error`, `lifecycle` (start, stop, probe), `migration`, `disks` (create, grow, destroy),
+//! `drbd` (replicated disks), `reconcile` (repairs between actions).
 
 mod disks;
 mod drbd;
+mod error;
 mod host;
 mod lifecycle;
 mod migration;
 mod reconcile;
 
 pub use drbd::FencePeerVerdict;
+pub use error::{DiskError, DiskReportError, GuestError, GuestResult, MigrationError, PeerRefusal};
 pub use host::{
-    DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest,
-    GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, VolumeInfo, VolumeStage,
+    DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
+    GuestVolume, LibvirtRequest, MigrationProgress, StartKind, VolumeInfo, VolumeStage,
 };
 
 use hafen_model::spec::guest::Guest;
 use hafen_model::{ActionKind, AgentRequest, DiskId, ExecStatus, NodeId, ResourceId};
 use hafen_state::DiskReport;
+use lifecycle::GuestProbeResult;
+use std::sync::Arc;
 use std::time::Duration;
 
-/// The pause between two looks at something that is about to happen. A guest stands still during some of these.
+/// How often a condition is polled that will soon hold. It is short, because a guest is paused during some of the waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a program is run again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a process may take to go, or DRBD to notice that it has gone.
+/// How long a process may take to exit, or DRBD to notice that it has.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// One guest on one node.
+/// The exit codes of OCF 1.1 that actions on guests use.
+const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
+const OCF_ERR_GENERIC: ExecStatus = ExecStatus::Exited(1);
+const OCF_NOT_RUNNING: ExecStatus = ExecStatus::Exited(7);
+
+/// Operates on one guest on one node.
 pub struct Work<'a> {
     pub host: &'a dyn GuestHost,
     pub cluster: &'a dyn GuestClusterView,
@@ -48,66 +57,95 @@ pub struct Work<'a> {
     pub node: &'a NodeId,
 }
 
+/// The result of one attempt in [`Work::retry`].
+enum Attempt<T = ()> {
+    Done(T),
+    /// A later attempt may succeed. If no time is left, this is the error.
+    Retry(GuestError),
+}
+
+impl<T> Attempt<T> {
+    fn retry_on_error(result: GuestResult<T>) -> Self {
+        match result {
+            Ok(value) => Self::Done(value),
+            Err(error) => Self::Retry(error),
+        }
+    }
+}
+
 impl Work<'_> {
-    /// Whether an action must wait for other work on its guest.
+    /// Whether an action must wait for other operations on its guest.
     pub fn needs_lock(request: &AgentRequest) -> bool {
         request.epoch.is_some() && request.kind != ActionKind::Monitor
     }
 
-    /// Runs an action, and returns its result as an OCF agent would.
+    /// Runs an action, and returns its status and output as an OCF agent would.
     pub fn run_action(&self, request: &AgentRequest) -> (ExecStatus, String) {
-        let (kind, has_claim, timeout) = (request.kind, request.epoch.is_some(), request.timeout);
-        // A boot that was proven off stops guests that the log has forgotten.
-        let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
-        let guest = self.cluster.state().effective_guest(self.name).filter(|guest| guest.uuid == uuid).cloned();
-        let guest = guest.unwrap_or_else(|| Guest { uuid, ..Guest::default() }.into());
-        let result = match kind {
-            ActionKind::Monitor | ActionKind::Probe => {
-                return match self.probe(&guest, kind, has_claim) {
-                    Ok(lifecycle::GuestProbeResult::Running) => (ExecStatus::Exited(0), String::new()),
-                    Ok(lifecycle::GuestProbeResult::Stopped) => (ExecStatus::Exited(7), "its process is gone".into()),
-                    Ok(lifecycle::GuestProbeResult::Leftover(description)) => (ExecStatus::Exited(1), description),
-                    Err(error) => (ExecStatus::NotRun, error),
-                };
-            }
-            ActionKind::Start => self.start(&guest, timeout),
-            ActionKind::Stop => self.stop(&guest, timeout),
-            ActionKind::MigrateTo => self.migrate_to(&guest, timeout),
-            ActionKind::MigrateFrom => self.resume(&guest, timeout),
+        let guest = self.requested_guest(request);
+        let result = match request.kind {
+            ActionKind::Monitor | ActionKind::Probe => return self.run_probe(&guest, request),
+            ActionKind::Start => self.start(&guest, request.timeout),
+            ActionKind::Stop => self.stop(&guest, request.timeout),
+            ActionKind::MigrateTo => self.migrate_to(&guest, request.timeout),
+            ActionKind::MigrateFrom => self.resume(&guest, request.timeout),
             ActionKind::Promote | ActionKind::Demote | ActionKind::Notify | ActionKind::Reload => {
-                Err(format!("a guest has no action `{kind}`"))
+                Err(GuestError::UnsupportedAction(request.kind))
             }
         };
-        result.map_or_else(|error| (ExecStatus::Exited(1), error), |()| (ExecStatus::Exited(0), String::new()))
+        match result {
+            Ok(()) => (OCF_SUCCESS, String::new()),
+            Err(error) => (OCF_ERR_GENERIC, error.to_string()),
+        }
     }
 
-    /// Repeats `attempt` until it succeeds. After `limit`, the reason that it gave last is the error. An outer error
-    /// ends the wait at once.
-    fn retry_until_ok<T>(
+    /// The guest that an action is about.
+    fn requested_guest(&self, request: &AgentRequest) -> Arc<Guest> {
+        let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
+        match self.cluster.state().effective_guest(self.name) {
+            Some(guest) if guest.uuid == uuid => Arc::clone(guest),
+            // A node that was fenced must stop guests that the log no longer knows. The UUID is enough for that.
+            Some(_) | None => Arc::new(Guest { uuid, ..Guest::default() }),
+        }
+    }
+
+    fn run_probe(&self, guest: &Guest, request: &AgentRequest) -> (ExecStatus, String) {
+        match self.probe(guest, request) {
+            Ok(GuestProbeResult::Running) => (OCF_SUCCESS, String::new()),
+            Ok(GuestProbeResult::Stopped) => (OCF_NOT_RUNNING, GuestError::ProcessGone.to_string()),
+            Ok(GuestProbeResult::LeftoverProcess) => {
+                (OCF_ERR_GENERIC, "a process is left of a start or move that failed".to_owned())
+            }
+            Ok(GuestProbeResult::LeftoverPrimary(disk)) => (OCF_ERR_GENERIC, format!("the copy of {disk} is primary")),
+            Err(error) => (ExecStatus::NotRun, error.to_string()),
+        }
+    }
+
+    /// Repeats `attempt` until it is done, returns an error, or `timeout` has passed.
+    fn retry<T>(
         &self,
-        (timeout, interval): (Duration, Duration),
-        mut attempt: impl FnMut() -> Result<Result<T, String>, String>,
-    ) -> Result<T, String> {
+        timeout: Duration,
+        interval: Duration,
+        mut attempt: impl FnMut() -> GuestResult<Attempt<T>>,
+    ) -> GuestResult<T> {
         let deadline = self.host.now() + timeout;
         loop {
             match attempt()? {
-                Err(_) if self.host.now() < deadline => self.host.sleep(interval)?,
-                last_result => return last_result,
+                Attempt::Done(value) => return Ok(value),
+                Attempt::Retry(error) if self.host.now() >= deadline => return Err(error),
+                Attempt::Retry(_) => self.host.sleep(interval)?,
             }
         }
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> GuestResult {
-        self.cluster.report_disk(disk, report).map_err(|error| error.to_string())
+        Ok(self.cluster.report_disk(disk, report)?)
     }
 
-    /// A disk as the newest state has it.
-    fn volume(&self, id: &DiskId) -> Result<GuestVolume, String> {
-        let record = self.cluster.state().disks.get(id).cloned();
-        Ok(GuestVolume { id: id.clone(), record: record.ok_or_else(|| format!("there is no disk `{id}`"))? })
+    /// A disk with its latest record.
+    fn volume(&self, id: &DiskId) -> GuestResult<GuestVolume> {
+        match self.cluster.state().disks.get(id) {
+            Some(record) => Ok(GuestVolume { id: id.clone(), record: record.clone() }),
+            None => Err(DiskError::Unknown(id.clone()).into()),
+        }
     }
-}
-
-fn ensure(condition: bool, error_message: impl FnOnce() -> String) -> GuestResult {
-    if condition { Ok(()) } else { Err(error_message()) }
 }

@@ -1,48 +1,59 @@
 //! Starts, stops and probes a guest.
 
-use crate::{GuestResult, LibvirtRequest, POLL_INTERVAL, RETRY_INTERVAL, SETTLE_TIMEOUT, Work, ensure};
-use hafen_model::ActionKind;
+use crate::{
+    Attempt, GuestError, GuestResult, LibvirtRequest, POLL_INTERVAL, RETRY_INTERVAL, SETTLE_TIMEOUT, StartKind, Work,
+};
 use hafen_model::spec::guest::{DiskLocation, Guest};
+use hafen_model::{ActionKind, AgentRequest, DiskId};
 use std::time::Duration;
 
-/// A guest that boots does not hear the power button, so it is pressed again after this time.
+/// A guest ignores the power button while it boots, so the button is pressed again after this time.
 const POWER_BUTTON_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) enum GuestProbeResult {
     Running,
     Stopped,
-    /// It does not run, but something of it must be stopped.
-    Leftover(String),
+    /// The guest does not run, but a paused process must be stopped.
+    LeftoverProcess,
+    /// The guest does not run, but the local replica of this disk must be demoted.
+    LeftoverPrimary(DiskId),
 }
 
 impl Work<'_> {
-    pub(super) fn probe(&self, guest: &Guest, kind: ActionKind, has_claim: bool) -> Result<GuestProbeResult, String> {
+    /// Runs a probe or a monitor.
+    pub(super) fn probe(&self, guest: &Guest, request: &AgentRequest) -> GuestResult<GuestProbeResult> {
+        let has_claim = request.epoch.is_some();
         if !has_claim && !self.cluster.state().is_unmanaged_on(self.name, self.node) {
             self.host.libvirt(guest, LibvirtRequest::Undefine)?;
         }
         if self.host.has_process(guest)? {
-            return Ok(match !has_claim && self.is_leftover(guest)? {
-                true => GuestProbeResult::Leftover("a process is left of a start or move that failed".into()),
-                false => GuestProbeResult::Running,
-            });
+            if !has_claim && self.is_leftover(guest)? {
+                return Ok(GuestProbeResult::LeftoverProcess);
+            }
+            return Ok(GuestProbeResult::Running);
         }
-        if kind == ActionKind::Probe {
+        if request.kind == ActionKind::Probe {
             for volume in self.local_pairs() {
-                if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_primary) {
-                    return Ok(GuestProbeResult::Leftover(format!("the copy of {} is primary", volume.id)));
+                if self.host.drbd_status(&volume)?.is_some_and(|status| status.is_primary) {
+                    return Ok(GuestProbeResult::LeftoverPrimary(volume.id));
                 }
             }
         }
         Ok(GuestProbeResult::Stopped)
     }
 
-    /// Whether the process here never went on. Its memory does not match the disks any more.
-    fn is_leftover(&self, guest: &Guest) -> Result<bool, String> {
-        Ok(self.host.is_marked_unresumed()? && self.host.is_paused(guest) != Ok(false))
+    /// Whether the local process was never resumed. Its memory may no longer match the disks.
+    fn is_leftover(&self, guest: &Guest) -> GuestResult<bool> {
+        Ok(self.host.is_marked_unresumed()? && !self.is_known_to_run(guest))
+    }
+
+    /// Whether libvirt confirms that the guest is not paused.
+    fn is_known_to_run(&self, guest: &Guest) -> bool {
+        matches!(self.host.is_paused(guest), Ok(false))
     }
 
     pub(super) fn start(&self, guest: &Guest, timeout: Duration) -> GuestResult {
-        // An earlier daemon may have got this far. What stands still may also be left of an earlier claim.
+        // An earlier daemon may have started the guest already. A paused process may belong to an earlier claim.
         if self.host.has_process(guest)? {
             if !self.is_leftover(guest)? {
                 return self.host.set_unresumed_mark(false);
@@ -50,47 +61,63 @@ impl Work<'_> {
             self.kill_and_wait(guest)?;
         }
         self.host.forget_migration()?;
-        self.host.prepare_host(guest, false)?;
-        for (id, disk) in guest.disks.iter().filter(|(_, disk)| !matches!(disk.location, DiskLocation::Device(_))) {
-            self.open_disk(id, disk, timeout).map_err(|error| format!("the disk {id}: {error}"))?;
+        self.host.prepare_host(guest, StartKind::Boot)?;
+        for (id, disk) in &guest.disks {
+            if matches!(disk.location, DiskLocation::Device(_)) {
+                continue;
+            }
+            self.open_disk(id, disk, timeout)
+                .map_err(|error| GuestError::OpenDisk { disk: id.clone(), cause: Box::new(error) })?;
         }
         self.host.set_unresumed_mark(true)?;
         self.host.libvirt(guest, LibvirtRequest::Create)?;
         self.resume(guest, SETTLE_TIMEOUT)
     }
 
-    /// Lets a process go on that was started or has arrived.
+    /// Resumes the paused process that a start or an incoming migration has created.
     pub(super) fn resume(&self, guest: &Guest, timeout: Duration) -> GuestResult {
-        self.retry_until_ok((timeout, RETRY_INTERVAL), || {
-            ensure(self.host.has_process(guest)?, || "its process is gone".into())?;
-            let resumed = self.host.libvirt(guest, LibvirtRequest::Resume);
-            Ok(resumed.or_else(|error| ensure(self.host.is_paused(guest) == Ok(false), || error)))
-        })?;
+        self.retry(timeout, RETRY_INTERVAL, || self.try_resume(guest))?;
         self.host.set_unresumed_mark(false)
+    }
+
+    fn try_resume(&self, guest: &Guest) -> GuestResult<Attempt> {
+        if !self.host.has_process(guest)? {
+            return Err(GuestError::ProcessGone);
+        }
+        // libvirt refuses to resume a guest that an earlier request has resumed.
+        if let Err(error) = self.host.libvirt(guest, LibvirtRequest::Resume)
+            && !self.is_known_to_run(guest)
+        {
+            return Ok(Attempt::Retry(error));
+        }
+        Ok(Attempt::Done(()))
     }
 
     pub(super) fn stop(&self, guest: &Guest, timeout: Duration) -> GuestResult {
         if self.host.has_process(guest)? {
-            let grace_period = guest.shutdown_timeout.min(timeout.saturating_sub(SETTLE_TIMEOUT).max(timeout / 2));
-            self.shut_down(guest, grace_period)?;
+            // Leave time to kill the process, but give the guest at least half of the time-out.
+            let available = timeout.saturating_sub(SETTLE_TIMEOUT).max(timeout / 2);
+            self.shut_down(guest, guest.shutdown_timeout.min(available))?;
             self.kill_and_wait(guest)?;
         }
         self.demote_pairs()?;
         self.host.forget_migration()
     }
 
-    /// Gives the guest time to shut down, if that is of any use.
+    /// Asks the guest to shut down, and waits for that. Returns early if the guest is paused or must stop at once.
     fn shut_down(&self, guest: &Guest, grace_period: Duration) -> GuestResult {
-        let (deadline, mut next_button_press) = (self.host.now() + grace_period, Duration::ZERO);
+        let deadline = self.host.now() + grace_period;
+        let mut next_button_press = Duration::ZERO;
         while self.host.now() < deadline && self.host.has_process(guest)? && !self.must_stop_at_once() {
             if self.host.now() >= next_button_press {
-                // If libvirt does not answer, it may in two seconds.
-                let is_paused = self.host.is_paused(guest);
-                if is_paused == Ok(true) || is_paused.is_err() && self.host.is_marked_unresumed()? {
-                    break;
-                }
-                if is_paused.is_ok() {
-                    self.host.libvirt(guest, LibvirtRequest::Shutdown).ok();
+                match self.host.is_paused(guest) {
+                    Ok(true) => break,
+                    Ok(false) => {
+                        self.host.libvirt(guest, LibvirtRequest::Shutdown).ok();
+                    }
+                    Err(_) if self.host.is_marked_unresumed()? => break,
+                    // libvirt may answer next time.
+                    Err(_) => {}
                 }
                 next_button_press = self.host.now() + POWER_BUTTON_INTERVAL;
             }
@@ -110,10 +137,18 @@ impl Work<'_> {
     /// Kills the process and waits until it is gone.
     pub(super) fn kill_and_wait(&self, guest: &Guest) -> GuestResult {
         self.host.kill(guest)?;
-        // A process cannot end while its writes wait.
+        // A process cannot exit while DRBD blocks its writes.
         self.abandon_suspended()?;
-        self.retry_until_ok((SETTLE_TIMEOUT, POLL_INTERVAL), || {
-            Ok(ensure(!self.host.has_process(guest)?, || "its process does not end".into()))
+        self.wait_for_exit(guest, GuestError::ProcessDoesNotEnd)
+    }
+
+    /// Waits until the guest has no process on this host.
+    pub(super) fn wait_for_exit(&self, guest: &Guest, timeout_error: GuestError) -> GuestResult {
+        self.retry(SETTLE_TIMEOUT, POLL_INTERVAL, || {
+            if self.host.has_process(guest)? {
+                return Ok(Attempt::Retry(timeout_error.clone()));
+            }
+            Ok(Attempt::Done(()))
         })
     }
 }

@@ -1,8 +1,8 @@
-//! Live moves: the source's part, and how the target gets ready. The guest goes on at the target by `go_on`.
+//! Live migration: what the source does, and how the target prepares. `lifecycle` resumes the guest on the target.
 
 use crate::{
-    DrbdRequest, GuestPeerRequest, GuestResult, LibvirtRequest, MigrationProgress, POLL_INTERVAL, SETTLE_TIMEOUT,
-    VolumeStage, Work, ensure,
+    Attempt, DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult, LibvirtRequest,
+    MigrationError, MigrationProgress, POLL_INTERVAL, PeerRefusal, SETTLE_TIMEOUT, StartKind, VolumeStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest};
@@ -10,98 +10,129 @@ use hafen_model::{DiskId, InstanceId, LogIndex, NodeId};
 use hafen_state::Phase;
 use std::time::Duration;
 
+/// A migration that the log allows.
+#[derive(PartialEq, Eq)]
+struct ActiveMigration {
+    target: NodeId,
+    /// The log entry that began it.
+    id: LogIndex,
+}
+
+/// What a wait for `virsh migrate` does when the log no longer allows the migration.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum OnCancel {
+    Fail,
+    KeepWaiting,
+}
+
 impl Work<'_> {
-    /// The target of the move that is under way, and the entry that began it. None: no guest may be sent now.
-    fn active_migration(&self) -> Option<(NodeId, LogIndex)> {
-        let (state, instance) = (self.cluster.state(), InstanceId::plain(self.name.clone()));
-        let (from, to) = state.active_migration(&instance).filter(|_| !state.is_migrating_to_stale_disk(self.name))?;
-        (state.claims[from].phase == Phase::MigratingTo).then(|| (to.node.clone(), state.claims[to].granted_at))
+    /// None: the guest must not be sent to another host now.
+    fn active_migration(&self) -> Option<ActiveMigration> {
+        let state = self.cluster.state();
+        let instance = InstanceId::plain(self.name.clone());
+        let (source, target) = state.active_migration(&instance)?;
+        if state.is_migrating_to_stale_disk(self.name) || state.claims[source].phase != Phase::MigratingTo {
+            return None;
+        }
+        Some(ActiveMigration { target: target.node.clone(), id: state.claims[target].granted_at })
     }
 
+    /// Sends the guest to the target, and succeeds when nothing of it is left on this host.
     pub(super) fn migrate_to(&self, guest: &Guest, timeout: Duration) -> GuestResult {
-        let (to, migration_id) = self.active_migration().ok_or("the move was given up")?;
+        let migration = self.active_migration().ok_or(MigrationError::Cancelled)?;
         // An earlier daemon may have begun it.
-        if self.host.last_migration()?.is_none_or(|(last_id, _)| last_id != migration_id) {
-            for (id, _) in guest.disks.iter().filter(|(_, disk)| matches!(disk.location, DiskLocation::Folder(_))) {
-                self.host.write_share_token(&self.volume(id)?, migration_id)?;
-            }
-            self.cluster
-                .ask_peer(&to, self.name, GuestPeerRequest::Prepare(migration_id))
-                .flatten()
-                .map_err(|error| format!("on {to}: {error}"))?;
-            self.host.begin_migration(guest, &to, migration_id)?;
+        let has_begun = self.host.last_migration()?.is_some_and(|(id, _)| id == migration.id);
+        if !has_begun {
+            self.begin_migration(guest, &migration)?;
         }
-        let migration_result = self.await_migration(timeout, true).or_else(|error| {
-            // It may be too late for this. Then the move counts.
-            self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
-            self.await_migration(SETTLE_TIMEOUT, false).ok().filter(Result::is_ok).ok_or(error)
-        })?;
+        let virsh_result = self.await_or_abort_migration(guest, timeout)?;
         if !planted(Planted::MigratedByMissingProcess) || self.host.has_process(guest)? {
-            migration_result?;
+            virsh_result?;
         }
-        self.retry_until_ok((SETTLE_TIMEOUT, POLL_INTERVAL), || {
-            Ok(ensure(!self.host.has_process(guest)?, || "its process is still here".into()))
-        })?;
+        self.wait_for_exit(guest, MigrationError::SourceStillRuns.into())?;
         self.demote_pairs()
     }
 
-    /// How `virsh` ended. The outer error: why the wait ended before that.
-    fn await_migration(&self, timeout: Duration, only_while_active: bool) -> Result<GuestResult, String> {
-        self.retry_until_ok((timeout, POLL_INTERVAL), || match self.host.last_migration()? {
-            Some((_, MigrationProgress::Ended(result))) => Ok(Ok(result)),
-            Some(_) if only_while_active && self.active_migration().is_none() => {
-                Err("the target or its copy was lost".into())
+    fn begin_migration(&self, guest: &Guest, migration: &ActiveMigration) -> GuestResult {
+        for (id, disk) in &guest.disks {
+            if matches!(disk.location, DiskLocation::Folder(_)) {
+                self.host.write_share_token(&self.volume(id)?, migration.id)?;
             }
-            Some(_) => Ok(Err("it did not end in time".into())),
-            None => Err("nobody knows how it ended".into()),
-        })
+        }
+        self.prepare_target(migration)
+            .map_err(|error| GuestError::PrepareTarget { node: migration.target.clone(), cause: Box::new(error) })?;
+        self.host.begin_migration(guest, &migration.target, migration.id)
     }
 
-    /// Answers another node.
-    pub fn answer(&self, request: &GuestPeerRequest) -> GuestResult {
-        match request {
-            GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming(*migration_id),
-            GuestPeerRequest::Shares { disk, token } => self.check_shared(disk, *token),
+    fn prepare_target(&self, migration: &ActiveMigration) -> GuestResult {
+        let response = self.cluster.ask_peer(&migration.target, self.name, GuestPeerRequest::Prepare(migration.id))?;
+        Ok(response?)
+    }
+
+    /// Like [`Self::await_migration`], but aborts the migration if the wait fails.
+    fn await_or_abort_migration(&self, guest: &Guest, timeout: Duration) -> GuestResult<GuestResult> {
+        let error = match self.await_migration(timeout, OnCancel::Fail) {
+            Ok(virsh_result) => return Ok(virsh_result),
+            Err(error) => error,
+        };
+        self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
+        // If the abort came too late, the migration has succeeded.
+        match self.await_migration(SETTLE_TIMEOUT, OnCancel::KeepWaiting) {
+            Ok(Ok(())) => Ok(Ok(())),
+            Ok(Err(_)) | Err(_) => Err(error),
         }
     }
 
-    fn check_shared(&self, disk: &DiskId, token: LogIndex) -> GuestResult {
-        let volume = self.volume(disk)?;
-        let can_read_token = self.host.read_share_token(&volume)? == Some(token);
-        ensure(can_read_token, || {
-            format!("the disk {disk} is not {}: is the folder mounted, and shared?", volume.record.place)
+    /// Waits for the result of `virsh migrate`. The outer error says why the wait ended without one.
+    fn await_migration(&self, timeout: Duration, on_cancel: OnCancel) -> GuestResult<GuestResult> {
+        self.retry(timeout, POLL_INTERVAL, || {
+            let (_, progress) = self.host.last_migration()?.ok_or(MigrationError::OutcomeUnknown)?;
+            if let MigrationProgress::Ended(virsh_result) = progress {
+                return Ok(Attempt::Done(virsh_result));
+            }
+            if on_cancel == OnCancel::Fail && self.active_migration().is_none() {
+                return Err(MigrationError::TargetLost.into());
+            }
+            Ok(Attempt::Retry(MigrationError::TimedOut.into()))
         })
     }
 
+    /// Answers a request of another node.
+    pub fn answer(&self, request: &GuestPeerRequest) -> GuestPeerResponse {
+        let result = match request {
+            GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming(*migration_id),
+            GuestPeerRequest::Shares { disk, token } => self.check_share_token(disk, *token),
+        };
+        result.map_err(PeerRefusal::from)
+    }
+
+    /// Checks that this host sees the token that another host has written next to a disk file.
+    fn check_share_token(&self, disk: &DiskId, token: LogIndex) -> GuestResult {
+        let volume = self.volume(disk)?;
+        if self.host.read_share_token(&volume)? != Some(token) {
+            return Err(DiskError::ShareTokenMissing { disk: volume.id, location: volume.record.place }.into());
+        }
+        Ok(())
+    }
+
+    /// Prepares this host to receive the guest.
     fn prepare_incoming(&self, migration_id: LogIndex) -> GuestResult {
-        let check_log_applied = || ensure(self.cluster.state().index >= migration_id, || "it is behind the log".into());
-        self.retry_until_ok((SETTLE_TIMEOUT, POLL_INTERVAL), || Ok(check_log_applied()))?;
-        ensure(self.active_migration() == Some((self.node.clone(), migration_id)), || "the move was given up".into())?;
+        self.wait_until_applied(migration_id)?;
+        if self.active_migration() != Some(ActiveMigration { target: self.node.clone(), id: migration_id }) {
+            return Err(MigrationError::Cancelled.into());
+        }
         let state = self.cluster.state();
-        ensure(!state.is_unmanaged_on(self.name, self.node), || "it is in maintenance".into())?;
-        let guest = state.effective_guest(self.name).ok_or("the guest is unknown")?;
+        if state.is_unmanaged_on(self.name, self.node) {
+            return Err(MigrationError::TargetInMaintenance.into());
+        }
+        let guest = state.effective_guest(self.name).ok_or(MigrationError::UnknownGuest)?;
         if self.host.has_process(guest)? {
             self.kill_and_wait(guest)?;
         }
         self.host.forget_migration()?;
-        self.host.prepare_host(guest, true)?;
+        self.host.prepare_host(guest, StartKind::IncomingMigration)?;
         for (id, disk) in &guest.disks {
-            match disk.location {
-                DiskLocation::Folder(_) => self.check_shared(id, migration_id)?,
-                DiskLocation::Rbd(_) => {
-                    let existing = self.host.find_volume(&self.volume(id)?)?;
-                    ensure(existing.is_some_and(|volume| volume.stage == Some(VolumeStage::Ready)), || {
-                        format!("{id} is not there")
-                    })?;
-                }
-                DiskLocation::Volume { .. } => {
-                    let drbd_status = self.host.drbd_status(&self.volume(id)?)?;
-                    ensure(drbd_status.is_some_and(|status| status.is_in_sync()), || {
-                        format!("the copies of {id} are not in sync")
-                    })?;
-                }
-                DiskLocation::Device(_) => {}
-            }
+            self.check_incoming_disk(id, &disk.location, migration_id)?;
         }
         self.host.set_unresumed_mark(true)?;
         for id in guest.replicated_disks() {
@@ -110,5 +141,30 @@ impl Work<'_> {
             self.host.drbd(&volume, DrbdRequest::Promote { force: false })?;
         }
         Ok(())
+    }
+
+    fn wait_until_applied(&self, index: LogIndex) -> GuestResult {
+        self.retry(SETTLE_TIMEOUT, POLL_INTERVAL, || {
+            if self.cluster.state().index < index {
+                return Ok(Attempt::Retry(MigrationError::TargetBehindLog.into()));
+            }
+            Ok(Attempt::Done(()))
+        })
+    }
+
+    /// Checks that this host has the same data for a disk as the source.
+    fn check_incoming_disk(&self, id: &DiskId, location: &DiskLocation, migration_id: LogIndex) -> GuestResult {
+        match location {
+            DiskLocation::Folder(_) => self.check_share_token(id, migration_id),
+            DiskLocation::Rbd(_) => match self.host.find_volume(&self.volume(id)?)? {
+                Some(existing) if existing.stage == Some(VolumeStage::Ready) => Ok(()),
+                Some(_) | None => Err(MigrationError::DiskMissing(id.clone()).into()),
+            },
+            DiskLocation::Volume { .. } => match self.host.drbd_status(&self.volume(id)?)? {
+                Some(status) if status.is_in_sync() => Ok(()),
+                Some(_) | None => Err(MigrationError::DiskNotInSync(id.clone()).into()),
+            },
+            DiskLocation::Device(_) => Ok(()),
+        }
     }
 }
