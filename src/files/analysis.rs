@@ -1,6 +1,8 @@
-//! Renders all sets of a commit without a cluster, to find their mistakes and to stamp them.
+//! Renders all sets of a commit without a cluster, to find their errors and to compute their stamps.
+//!
+//! The stamp of a set is a digest of everything in the commit that its files depend on.
 
-use crate::{RenderContext, Renderer, TemplateError, included_paths, secret_placeholders};
+use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
 use hafen_model::{
     Digest, FileSet, FileSetId, FileSetPart, FileSets, ResourceId, ServicePlacement, ServicePlacements, TemplateService,
 };
@@ -12,7 +14,7 @@ use std::sync::Arc;
 pub struct FileSetAnalysis {
     /// Files with a secret that everybody may read.
     pub world_readable_secrets: BTreeSet<String>,
-    /// The resources whose place the templates read.
+    /// The resources whose placement the templates read.
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// Quadlets of podman that systemd would start at boot.
     pub started_at_boot: BTreeSet<String>,
@@ -20,13 +22,30 @@ pub struct FileSetAnalysis {
     pub templates: Vec<BTreeSet<String>>,
 }
 
-/// These places, in which what has not arrived stands on its first home.
+impl FileSetAnalysis {
+    /// Records the risky files of one rendering.
+    fn inspect(&mut self, files: RenderedFiles) {
+        for (path, file) in files {
+            let is_quadlet = path.starts_with("/etc/containers/systemd/");
+            if is_quadlet && file.text.lines().any(|line| line.trim() == "[Install]") {
+                self.started_at_boot.insert(path.clone());
+            }
+            if file.has_secret && file.mode & 0o004 != 0 {
+                self.world_readable_secrets.insert(path);
+            }
+        }
+    }
+}
+
+/// Completes placements: a service that runs nowhere is assumed to run on its first eligible node.
 pub fn sample_placements(sets: &FileSets, mut placements: ServicePlacements) -> Arc<ServicePlacements> {
     for TemplateService { resource, eligible_nodes, .. } in sets.services.values() {
         let placement = placements
             .entry(resource.clone())
             .or_insert_with(|| ServicePlacement { nodes: eligible_nodes.clone(), node: None });
-        placement.node = placement.node.take().or_else(|| placement.nodes.first().cloned());
+        if placement.node.is_none() {
+            placement.node = placement.nodes.first().cloned();
+        }
     }
     Arc::new(placements)
 }
@@ -34,9 +53,12 @@ pub fn sample_placements(sets: &FileSets, mut placements: ServicePlacements) -> 
 /// Fills in the stamp and the samples of each set.
 pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, TemplateError>> {
     let shared = Arc::new(file_sets.clone());
-    let (placements, nodes_digest) =
-        (sample_placements(file_sets, ServicePlacements::new()), digest_of(&file_sets.nodes));
-    let analyzer = FileSetAnalyzer { renderer: Renderer::new(&shared), file_sets: &shared, placements, nodes_digest };
+    let analyzer = FileSetAnalyzer {
+        renderer: Renderer::new(&shared),
+        file_sets: &shared,
+        placements: sample_placements(file_sets, ServicePlacements::new()),
+        nodes_digest: digest_of(&file_sets.nodes),
+    };
     file_sets.sets.iter_mut().map(|(id, set)| (id.clone(), analyzer.analyze(id, set))).collect()
 }
 
@@ -53,68 +75,76 @@ struct FileSetAnalyzer<'a> {
 
 impl FileSetAnalyzer<'_> {
     fn analyze(&self, id: &FileSetId, set: &mut FileSet) -> Result<FileSetAnalysis, TemplateError> {
-        let (secrets, roles) = (secret_placeholders(set), set.roles());
-        let (mut analysis, mut services) = (FileSetAnalysis::default(), BTreeSet::new());
+        let secrets = secret_placeholders(set);
+        let roles = set.roles();
+        let mut analysis = FileSetAnalysis::default();
+        let mut services = BTreeSet::new();
+        // Files that do not depend on the node are rendered only once.
         let mut node_independent_samples: Option<Vec<Digest>> = None;
         self.renderer.take_reads();
         for (node_index, (node, samples)) in set.eligible_nodes.iter_mut().enumerate() {
-            *samples = node_independent_samples.clone().unwrap_or_default();
-            if node_independent_samples.is_some() {
+            if let Some(shared_samples) = &node_independent_samples {
+                samples.clone_from(shared_samples);
                 continue;
             }
-            let context_for = |role| RenderContext { node, role, placements: &self.placements, secrets: &secrets };
-            for role in roles {
-                let files = self.renderer.render(id, context_for(*role)).map_err(|error| match node_index {
-                    0 => error,
-                    _ => TemplateError { message: format!("{} on {node}", error.message), ..error },
-                })?;
+            samples.clear();
+            let context = RenderContext { node, role: roles[0], placements: &self.placements, secrets: &secrets };
+            for &role in roles {
+                let files = match self.renderer.render(id, RenderContext { role, ..context }) {
+                    Ok(files) => files,
+                    Err(error) if node_index == 0 => return Err(error),
+                    // The first node had no error, so this one is specific to its node.
+                    Err(error) => {
+                        return Err(TemplateError { message: format!("{} on {node}", error.message), ..error });
+                    }
+                };
                 samples.push(digest_of(&files));
-                for (path, file) in files {
-                    if path.starts_with("/etc/containers/systemd/")
-                        && file.text.lines().any(|line| line.trim() == "[Install]")
-                    {
-                        analysis.started_at_boot.insert(path.clone());
-                    }
-                    if file.has_secret && file.mode & 0o004 != 0 {
-                        analysis.world_readable_secrets.insert(path);
-                    }
-                }
+                analysis.inspect(files);
             }
             let reads = self.renderer.take_reads();
-            if let Some(own_resource) = id.resource().filter(|own_resource| reads.placements_of.contains(*own_resource))
+            if let Some(own_resource) = id.resource()
+                && reads.placements_of.contains(own_resource)
             {
-                self.check_first_start(id, own_resource, context_for(roles[0]))?;
+                self.check_first_start(id, own_resource, context)?;
             }
-            node_independent_samples = (!reads.depends_on_node).then(|| samples.clone());
+            if !reads.depends_on_node {
+                node_independent_samples = Some(samples.clone());
+            }
             analysis.placement_dependencies.extend(reads.placements_of);
             services.extend(reads.services);
         }
         analysis.templates = set.parts.iter().map(|part| self.transitive_templates(part)).collect();
-        // Texts count, and no names: those depend on the folder from which the manifests were read.
+        // The stamp covers the texts of templates but not their names, which depend on the directory from
+        // which the manifests were read.
         let template_texts: BTreeSet<_> =
             analysis.templates.iter().flatten().map(|name| &self.file_sets.templates[name]).collect();
         let mut without_names = FileSet { stamp: Digest::default(), ..set.clone() };
         for part in &mut without_names.parts {
             part.secrets.clear();
-            part.files.values_mut().for_each(|source| source.template.clear());
+            for source in part.files.values_mut() {
+                source.template.clear();
+            }
         }
         let services: Vec<_> = services.iter().map(|name| self.file_sets.services.get(name)).collect();
         set.stamp = digest_of(&(without_names, template_texts, secrets, services, self.nodes_digest));
         Ok(analysis)
     }
 
+    /// The templates of a part, and all that they include.
     fn transitive_templates(&self, part: &FileSetPart) -> BTreeSet<String> {
         let mut pending: Vec<String> = part.files.values().map(|source| source.template.clone()).collect();
         let mut visited = BTreeSet::new();
         while let Some(name) = pending.pop() {
-            if let Some(text) = self.file_sets.templates.get(&name).filter(|_| visited.insert(name.clone())) {
+            if let Some(text) = self.file_sets.templates.get(&name)
+                && visited.insert(name.clone())
+            {
                 pending.extend(included_paths(&name, text));
             }
         }
         visited
     }
 
-    /// The first copy starts while none is promoted, so its files cannot wait for one.
+    /// Checks that the files render while no copy of their own service is promoted, as at its first start.
     fn check_first_start(
         &self,
         id: &FileSetId,

@@ -1,4 +1,4 @@
-//! The template language: Jinja2, strict and bounded, with no clock, chance, environment or network.
+//! The template language: Jinja2, strict and bounded, with no clock, randomness, environment or network.
 
 use base64::Engine as _;
 use hafen_model::{Delimiters, FileSets};
@@ -11,7 +11,7 @@ use std::sync::Arc;
 pub(super) const MAX_STEPS: u64 = 1_000_000;
 /// Allows ten levels of includes: the engine counts ten for each, and one for each loop.
 const MAX_DEPTH: usize = 120;
-/// How the text begins that stands for a secret where no key opens it.
+/// The prefix of the placeholder that replaces a secret where it cannot be decrypted.
 pub(super) const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
 pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
@@ -35,7 +35,11 @@ pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters)
     // Only with an escape mode does the output of a macro count as safe.
     environment.set_auto_escape_callback(|_| AutoEscape::Custom("lines".into()));
     environment.set_formatter(|out, _, value| Ok(out.write_str(&format_value(value)?)?));
-    let escape_filter = |escape: fn(&str) -> String| move |text: String| Value::from_safe_string(escape(&text));
+    add_filters(&mut environment);
+    environment
+}
+
+fn add_filters(environment: &mut Environment<'static>) {
     environment.add_filter("quote", escape_filter(|text| format!("'{}'", text.replace('\'', r"'\''"))));
     environment.add_filter("sql", escape_filter(|text| text.replace('\'', "''")));
     environment.add_filter("b64encode", escape_filter(|text| base64::engine::general_purpose::STANDARD.encode(text)));
@@ -52,7 +56,7 @@ pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters)
             filters::join(state, require_all_defined(list)?, joiner, field, kwargs)
         },
     );
-    // Only the node knows whether a secret is a number.
+    // A placeholder passes, because only the node that decrypts the secret knows whether it is a number.
     environment.add_filter("int", |state: &State, value: &Value, default, base, kwargs| match value.as_str() {
         Some(text) if text.starts_with(SECRET_PLACEHOLDER_PREFIX) => Ok(value.clone()),
         _ => filters::int(state, value, default, base, kwargs),
@@ -60,12 +64,19 @@ pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters)
     environment.add_filter("tojson", |value: &Value, indent: Option<Value>, kwargs: Kwargs| {
         filters::tojson(require_all_defined(value)?, indent, kwargs)
     });
-    environment
 }
 
+/// A filter that escapes a text, and marks the result as safe to write.
+fn escape_filter(escape: fn(&str) -> String) -> impl Fn(String) -> Value {
+    move |text| Value::from_safe_string(escape(&text))
+}
+
+/// Fails if a value contains an undefined item.
+///
 /// The engine's own filters would write an undefined item as nothing, or as `null`.
 fn require_all_defined(value: &Value) -> Result<&Value, Error> {
-    let (mut pending, mut steps) = (vec![value.clone()], 0);
+    let mut pending = vec![value.clone()];
+    let mut steps = 0;
     while let Some(item) = pending.pop() {
         let previous_len = pending.len();
         match item.kind() {
@@ -82,7 +93,7 @@ fn require_all_defined(value: &Value) -> Result<&Value, Error> {
     Ok(value)
 }
 
-/// Refuses line breaks, so that no parameter adds a line to a file by accident.
+/// Converts a value to text. Refuses line breaks, so that no parameter adds a line to a file by accident.
 fn format_value(value: &Value) -> Result<String, Error> {
     // `a if false` is undefined too, and is written as nothing.
     let text = if value.is_undefined() { String::new() } else { require_all_defined(value)?.to_string() };
@@ -96,7 +107,7 @@ fn format_value(value: &Value) -> Result<String, Error> {
     Err(Error::new(ErrorKind::InvalidOperation, message))
 }
 
-/// The path that `path` means in the file `from`. None: it is absolute.
+/// Resolves `path` relative to the directory of `including_file`. None: it is absolute.
 pub fn resolve_relative_path(including_file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = including_file.split('/').collect();
     parts.pop();
@@ -112,15 +123,18 @@ pub fn resolve_relative_path(including_file: &str, path: &str) -> Option<String>
 }
 
 /// The paths that a template includes, imports or extends, in either kind of delimiters. Only constant paths count, so
-/// that a push knows what to take along.
+/// that a push knows which files it must read.
 pub fn included_paths(name: &str, text: &str) -> Vec<String> {
     let tags = text.split("{%").skip(1).chain(text.split("[%").skip(1));
-    let included_path = |tag: &str| {
-        let tag = tag.trim_start_matches(['-', '+']).trim_start();
-        let rest =
-            ["include", "import", "from", "extends"].iter().find_map(|keyword| tag.strip_prefix(keyword))?.trim_start();
-        let quote = rest.chars().next().filter(|c| matches!(c, '"' | '\''))?;
-        resolve_relative_path(name, rest[1..].split_once(quote)?.0)
-    };
-    tags.filter_map(included_path).collect()
+    tags.filter_map(included_path).filter_map(|path| resolve_relative_path(name, path)).collect()
+}
+
+/// The quoted path in a tag that loads another template. `tag` starts after the opening delimiter.
+fn included_path(tag: &str) -> Option<&str> {
+    let tag = tag.trim_start_matches(['-', '+']).trim_start();
+    let keywords = ["include", "import", "from", "extends"];
+    let argument = keywords.iter().find_map(|keyword| tag.strip_prefix(keyword))?.trim_start();
+    let quote = argument.chars().next().filter(|c| matches!(c, '"' | '\''))?;
+    let (path, _) = argument[1..].split_once(quote)?;
+    Some(path)
 }

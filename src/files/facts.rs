@@ -1,7 +1,8 @@
 //! What templates see of a commit: its nodes and services.
 
 use hafen_model::{
-    FileSets, Location, NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec, Strength, TemplateNode, TemplateService,
+    FileSets, Location, NodeDefinition, NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec, Strength, TemplateNode,
+    TemplateService,
 };
 use std::collections::BTreeMap;
 
@@ -13,29 +14,20 @@ pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> 
         file_sets.nodes.insert(name.clone(), TemplateNode { addresses, labels: node.labels.clone() });
     }
     // The members of a group run together, so a Location of one counts for all.
-    let mut first_member_of: BTreeMap<&ResourceId, &ResourceId> = BTreeMap::new();
-    for name in spec.groups.keys().chain(spec.clones.keys()) {
-        let members = spec.primitives_of(name);
-        let Some(first_member) = members.first().copied() else { continue };
-        first_member_of.extend(members.into_iter().chain([name]).map(|member| (member, first_member)));
-    }
-    let group_representative = |name: &ResourceId| first_member_of.get(name).copied().unwrap_or(name).clone();
+    let groups = GroupIndex::new(spec);
     let mut locations: BTreeMap<ResourceId, Vec<&Location>> = BTreeMap::new();
     for location in spec.locations.values().filter(|location| location.role != Some(Role::Promoted)) {
-        locations.entry(group_representative(&location.resource)).or_default().push(location);
+        locations.entry(groups.representative(&location.resource).clone()).or_default().push(location);
     }
     let clones = spec.clones_by_resource();
     for name in spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()) {
         let Some(last_member) = spec.primitives_of(name).pop() else { continue };
+        let group_locations = locations.get(groups.representative(name)).map(Vec::as_slice).unwrap_or_default();
         let service = TemplateService {
             resource: last_member.clone(),
             address: addresses.get(last_member).cloned(),
             params: spec.resources.get(last_member).map(|resource| resource.params.clone()).unwrap_or_default(),
-            eligible_nodes: eligible_nodes(
-                spec,
-                last_member,
-                locations.get(&group_representative(name)).map_or(&[], Vec::as_slice),
-            ),
+            eligible_nodes: eligible_nodes(spec, last_member, group_locations),
             is_plain_clone: clones.get(last_member).is_some_and(|clone| clone.promotable.is_none()),
         };
         file_sets.services.insert(name.clone(), service);
@@ -43,28 +35,62 @@ pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> 
     file_sets
 }
 
-/// The nodes that the Locations of its group leave to a resource. A rule excludes no node, because its result can
-/// change. Neither does the Location of another member, without which this one may still run.
+/// Maps groups, clones and their members to the first member.
+struct GroupIndex<'a> {
+    first_member_of: BTreeMap<&'a ResourceId, &'a ResourceId>,
+}
+
+impl<'a> GroupIndex<'a> {
+    fn new(spec: &'a Spec) -> Self {
+        let mut first_member_of = BTreeMap::new();
+        for name in spec.groups.keys().chain(spec.clones.keys()) {
+            let members = spec.primitives_of(name);
+            let Some(&first_member) = members.first() else { continue };
+            for member in members.into_iter().chain([name]) {
+                first_member_of.insert(member, first_member);
+            }
+        }
+        Self { first_member_of }
+    }
+
+    /// The resource that stands for the group of `name`. A resource outside of groups stands for itself.
+    fn representative(&self, name: &'a ResourceId) -> &'a ResourceId {
+        self.first_member_of.get(name).copied().unwrap_or(name)
+    }
+}
+
+/// The nodes on which the Locations of its group allow a resource to run. A rule excludes no node, because its result
+/// can change. Neither does the Location of another member, without which this one may still run.
 fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -> Vec<NodeId> {
-    let applies_to_resource =
-        |location: &&&Location| location.resource == *resource || !spec.resources.contains_key(&location.resource);
-    let nodes = spec.nodes.iter().filter(|(name, node)| {
-        let selects_node = |location: &Location| match &location.nodes {
-            NodeSelector::Rule(_) => None,
-            selector => Some(selector.matches(name, &node.labels, &|_| None, 0)),
-        };
-        let bans_node = |location: &&Location| {
-            matches!(
-                (location.strength, selects_node(location)),
-                (Strength::Required, Some(false)) | (Strength::Forbidden, Some(true))
-            )
-        };
+    let mut eligible = Vec::new();
+    for (name, node) in &spec.nodes {
+        if !node.role.runs_resources() || node.role == NodeRole::Remote {
+            continue;
+        }
         let is_opted_in =
-            spec.cluster.symmetric || locations.iter().any(|location| selects_node(location) != Some(false));
-        node.role.runs_resources()
-            && node.role != NodeRole::Remote
-            && is_opted_in
-            && !locations.iter().filter(applies_to_resource).any(bans_node)
-    });
-    nodes.map(|(name, _)| name.clone()).collect()
+            spec.cluster.symmetric || locations.iter().any(|location| selects(location, name, node) != Some(false));
+        let is_banned = locations.iter().any(|location| {
+            let is_about_other_member =
+                location.resource != *resource && spec.resources.contains_key(&location.resource);
+            !is_about_other_member && bans(location, name, node)
+        });
+        if is_opted_in && !is_banned {
+            eligible.push(name.clone());
+        }
+    }
+    eligible
+}
+
+/// Whether a Location selects a node. None: it has a rule, whose result can change.
+fn selects(location: &Location, name: &NodeId, node: &NodeDefinition) -> Option<bool> {
+    if matches!(location.nodes, NodeSelector::Rule(_)) {
+        return None;
+    }
+    Some(location.nodes.matches(name, &node.labels, &|_| None, 0))
+}
+
+fn bans(location: &Location, name: &NodeId, node: &NodeDefinition) -> bool {
+    let Some(is_selected) = selects(location, name, node) else { return false };
+    let banning_strength = if is_selected { Strength::Forbidden } else { Strength::Required };
+    location.strength == banning_strength
 }

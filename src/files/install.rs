@@ -1,14 +1,15 @@
-//! Replaces the files of a set: record what lies there → write all new files beside their paths → rename them.
+//! Replaces the files of a set: record the existing files → stage all new files next to their paths → rename them.
 
 use super::ledger::{FileEntries, FileSetVersion, ManagedPath};
-use super::machine::FileResult;
-use super::{FileHost, FileLedger, InstallProgress, Installer, PathChanges};
+use super::{Durability, FileError, FileHost, FileLedger, FileResult, InstallProgress, Installer, PathChanges};
 use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileSet, FileSets, NodeId, Role};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl<M: FileHost> Installer<'_, M> {
+    /// Applies a change to the ledger, and stores it if it differs.
     pub(super) fn update_ledger(&mut self, change: impl FnOnce(&mut FileLedger)) -> FileResult {
         let mut ledger = FileLedger::clone(&self.ledger);
         change(&mut ledger);
@@ -19,6 +20,7 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(())
     }
 
+    /// Applies a change to the progress, and stores it if it differs.
     pub(super) fn update_progress(&mut self, change: impl FnOnce(&mut InstallProgress)) -> FileResult {
         let mut progress = self.progress.clone();
         change(&mut progress);
@@ -31,10 +33,15 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Whether two paths lead to one file, as `/lib/x` and `/usr/lib/x` do where `/lib` is a link.
     pub(super) fn is_same_file(&self, a: &str, b: &str) -> bool {
-        a == b || a.rsplit('/').next() == b.rsplit('/').next() && self.host.real_path(a) == self.host.real_path(b)
+        if a == b {
+            return true;
+        }
+        let has_same_name = a.rsplit('/').next() == b.rsplit('/').next();
+        has_same_name && self.host.real_path(a) == self.host.real_path(b)
     }
 
-    /// A commit can move a file from one set to another, or to another of its paths. For a while both hold it.
+    /// The record of the same file in another set, or under another path of this set. Both exist for a while after a
+    /// commit has moved the file.
     fn managed_elsewhere(&self, path: &str) -> Option<ManagedPath> {
         let other_ledgers = self.host.other_ledgers(&self.id);
         let own_other_paths = self.ledger.managed_paths.iter().filter(|(managed_path, _)| *managed_path != path);
@@ -42,126 +49,156 @@ impl<M: FileHost> Installer<'_, M> {
         managed_paths.find(|(managed, _)| self.is_same_file(managed, path)).map(|(_, managed)| managed.clone())
     }
 
-    /// Lets the new owner of a path hold it first, so that the file never vanishes in between.
+    /// Adds the paths that have moved to other sets to their ledgers first, so that the files never vanish in between.
     pub(super) fn transfer_paths(&mut self, sets: &FileSets, node: &NodeId) -> FileResult {
-        let has_path = |set: &FileSet, path: &str| {
-            set.eligible_nodes.contains_key(node) && set.parts.iter().any(|part| part.files.contains_key(path))
-        };
-        let (ledger, own_set) = (Arc::clone(&self.ledger), sets.sets.get(&self.id));
-        for (path, managed) in
-            ledger.managed_paths.iter().filter(|(path, _)| own_set.is_none_or(|own_set| !has_path(own_set, path)))
-        {
-            let Some((new_owner, _)) = sets.sets.iter().find(|(_, set)| has_path(set, path)) else { continue };
-            Installer::open(self.host, new_owner.clone())?.update_ledger(|new_owner_ledger| {
-                new_owner_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed.clone());
-                new_owner_ledger
-                    .created_dirs
-                    .extend(parent_dirs(path).filter_map(|dir| ledger.created_dirs.get(dir).cloned()));
+        let ledger = Arc::clone(&self.ledger);
+        let own_set = sets.sets.get(&self.id);
+        for (path, managed) in &ledger.managed_paths {
+            if own_set.is_some_and(|set| has_path_on(set, path, node)) {
+                continue;
+            }
+            let Some((new_owner, _)) = sets.sets.iter().find(|(_, set)| has_path_on(set, path, node)) else { continue };
+            let created_dirs = parent_dirs(path).filter(|dir| ledger.created_dirs.contains(*dir)).map(str::to_owned);
+            Installer::open(self.host, new_owner.clone())?.update_ledger(|new_ledger| {
+                new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed.clone());
+                new_ledger.created_dirs.extend(created_dirs);
             })?;
         }
         Ok(())
     }
 
-    /// A path of this version at which a file of somebody else lies, in words.
+    /// The first path of this version at which there is a different file that hafen does not manage.
     pub(super) fn find_path_conflict(&self, version: &FileSetVersion) -> FileResult<Option<String>> {
-        let is_new_path =
-            |path: &&String| !self.ledger.managed_paths.contains_key(*path) && !version.adopted.contains(*path);
-        for path in version.start_files.keys().filter(is_new_path) {
+        for path in version.start_files.keys() {
+            if self.ledger.managed_paths.contains_key(path) || version.adopted.contains(path) {
+                continue;
+            }
             let Some(on_disk) = self.host.read_entry(path)? else { continue };
             let has_same_content =
                 !on_disk.is_link && version.files_by_role().any(|files| files[path].bytes == on_disk.bytes);
             if !has_same_content && self.managed_elsewhere(path).is_none() {
-                return Ok(Some(format!("{path} is there and differs; `adopt: true` replaces it, and keeps it")));
+                return Ok(Some(path.clone()));
             }
         }
         Ok(None)
     }
 
-    /// Records what lies at the paths of a version, and what may be written there.
+    /// Records the existing files at the paths of a version, and what hafen may write there.
     pub(super) fn reserve_paths(&mut self, version: &FileSetVersion) -> FileResult {
-        let (mut managed, mut created_dirs) = (self.ledger.managed_paths.clone(), self.ledger.created_dirs.clone());
+        let mut managed_paths = self.ledger.managed_paths.clone();
+        let mut created_dirs = self.ledger.created_dirs.clone();
         for path in version.start_files.keys() {
-            let written_digests = || version.files_by_role().map(|files| digest_of(&files[path]));
-            if managed
-                .get(path)
-                .is_some_and(|managed| written_digests().all(|digest| managed.written.contains(&digest)))
-            {
+            let new_digests: BTreeSet<_> = version.files_by_role().map(|files| digest_of(&files[path])).collect();
+            if managed_paths.get(path).is_some_and(|managed| managed.written.is_superset(&new_digests)) {
                 continue;
             }
             let on_disk = self.host.read_entry(path)?;
-            if !managed.contains_key(path) {
-                let other_ledgers = self.host.other_ledgers(&self.id);
-                for dir in parent_dirs(path) {
-                    if !self.host.has_dir(dir)? || other_ledgers.iter().any(|other| other.created_dirs.contains(dir)) {
-                        created_dirs.insert(dir.to_owned());
-                    }
-                }
+            if !managed_paths.contains_key(path) {
+                created_dirs.extend(self.dirs_created_for(path)?);
             }
-            let new_record = || ManagedPath {
-                original: on_disk.clone(),
-                below_mount: version.below_mount.contains(path),
-                ..ManagedPath::default()
-            };
-            let managed =
-                managed.entry(path.clone()).or_insert_with(|| self.managed_elsewhere(path).unwrap_or_else(new_record));
-            let in_use =
+            let managed = managed_paths.entry(path.clone()).or_insert_with(|| {
+                self.managed_elsewhere(path).unwrap_or_else(|| ManagedPath {
+                    original: on_disk.clone(),
+                    below_mount: version.below_mount.contains(path),
+                    written: BTreeSet::new(),
+                })
+            });
+            let stored_entries =
                 self.ledger.versions().flat_map(FileSetVersion::files_by_role).filter_map(|files| files.get(path));
-            let in_use: Vec<_> = in_use.chain(&on_disk).map(digest_of).collect();
-            managed.written.retain(|digest| in_use.contains(digest));
-            managed.written.extend(written_digests());
+            let digests_in_use: Vec<_> = stored_entries.chain(&on_disk).map(digest_of).collect();
+            managed.written.retain(|digest| digests_in_use.contains(digest));
+            managed.written.extend(new_digests);
         }
-        self.update_ledger(|ledger| (ledger.managed_paths, ledger.created_dirs) = (managed, created_dirs))
+        self.update_ledger(|ledger| {
+            ledger.managed_paths = managed_paths;
+            ledger.created_dirs = created_dirs;
+        })
     }
 
-    /// What must change on the disk, so that of this set exactly these files lie there.
-    pub(super) fn required_changes(&self, files: &FileEntries) -> FileResult<PathChanges> {
-        // A file below a mount stays: its file system may be on another node by now.
+    /// The parent directories of a path that hafen will create, or has created for another set.
+    fn dirs_created_for(&self, path: &str) -> FileResult<Vec<String>> {
         let other_ledgers = self.host.other_ledgers(&self.id);
-        let is_kept = |path: &str| {
-            let mut kept_paths =
-                files.keys().chain(other_ledgers.iter().flat_map(|ledger| ledger.managed_paths.keys()));
-            files.contains_key(path) || kept_paths.any(|other| self.is_same_file(other, path))
-        };
-        let released_paths =
-            self.ledger.managed_paths.iter().filter(|(path, managed)| !managed.below_mount && !is_kept(path));
-        let desired = files.iter().map(|(path, entry)| (path, Some(entry)));
+        let mut dirs = Vec::new();
+        for dir in parent_dirs(path) {
+            if !self.host.has_dir(dir)? || other_ledgers.iter().any(|other| other.created_dirs.contains(dir)) {
+                dirs.push(dir.to_owned());
+            }
+        }
+        Ok(dirs)
+    }
+
+    /// The changes that install these files, and restore the originals at the other paths of the set.
+    pub(super) fn required_changes(&self, files: &FileEntries) -> FileResult<PathChanges> {
+        let other_ledgers = self.host.other_ledgers(&self.id);
         let mut changes = PathChanges::new();
-        for (path, entry) in desired.chain(released_paths.map(|(path, managed)| (path, managed.original.as_ref()))) {
-            if self.host.read_entry(path)?.as_ref() != entry {
-                changes.insert(path.clone(), entry.cloned());
+        for (path, entry) in files {
+            if self.host.read_entry(path)?.as_ref() != Some(entry) {
+                changes.insert(path.clone(), Some(entry.clone()));
+            }
+        }
+        for (path, managed) in &self.ledger.managed_paths {
+            // A file below a mount stays, because its file system may be on another node by now.
+            if managed.below_mount || files.contains_key(path) {
+                continue;
+            }
+            let mut used_paths = files.keys().chain(other_ledgers.iter().flat_map(|other| other.managed_paths.keys()));
+            if used_paths.any(|used_path| self.is_same_file(used_path, path)) {
+                continue;
+            }
+            if self.host.read_entry(path)? != managed.original {
+                changes.insert(path.clone(), managed.original.clone());
             }
         }
         Ok(changes)
     }
 
-    /// Runs the checks of a version for each role. `beside`: other changes that they see.
+    /// Runs the checks of a version for each role. The checks also see `other_changes`.
     pub(super) fn run_checks(&mut self, version: &FileSetVersion, other_changes: &PathChanges) -> FileResult {
-        for command in version.checks.iter().filter(|_| !planted(Planted::FilesUnchecked)) {
+        if planted(Planted::FilesUnchecked) {
+            return Ok(());
+        }
+        for command in &version.checks {
             for files in version.files_by_role() {
-                let overlay = other_changes.clone().into_iter().chain(self.required_changes(files)?).collect();
-                let result = self.host.run_check(command, &overlay);
-                result.map_err(|error| version.redact(format!("the check `{}` fails: {error}", command[0])))?;
+                let mut overlay = other_changes.clone();
+                overlay.extend(self.required_changes(files)?);
+                self.host.run_check(command, &overlay).map_err(|error| FileError::CheckFailed {
+                    program: version.redact(command[0].clone()),
+                    output: version.redact(error.to_string()),
+                })?;
             }
         }
         Ok(())
     }
 
-    /// Writes all files beside their paths, or none.
-    fn stage_all(&mut self, changes: &PathChanges, sync: bool) -> FileResult {
-        let mut new_files = changes.iter().filter_map(|(path, entry)| Some((path, entry.as_ref()?)));
-        let staged = new_files.try_for_each(|(path, entry)| self.host.stage(path, entry, sync));
-        staged.or_else(|error| changes.keys().try_for_each(|path| self.host.discard_staged(path)).and(Err(error)))
+    /// Stages all new files, or none.
+    fn stage_all(&mut self, changes: &PathChanges, durability: Durability) -> FileResult {
+        for (path, entry) in changes {
+            if let Some(entry) = entry
+                && let Err(error) = self.host.stage(path, entry, durability)
+            {
+                self.discard_all(changes)?;
+                return Err(error);
+            }
+        }
+        Ok(())
     }
 
-    /// Finds out whether there is room, before a service is stopped for these files.
+    fn discard_all(&mut self, changes: &PathChanges) -> FileResult {
+        for path in changes.keys() {
+            self.host.discard_staged(path)?;
+        }
+        Ok(())
+    }
+
+    /// Checks that the files fit on the disk, before a service is stopped for them.
     pub(super) fn check_disk_space(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
         self.reserve_paths(version)?;
         let changes = self.required_changes(version.files_for(role))?;
-        self.stage_all(&changes, false)?;
-        changes.keys().try_for_each(|path| self.host.discard_staged(path))
+        self.stage_all(&changes, Durability::Unsynced)?;
+        self.discard_all(&changes)
     }
 
-    /// Puts the files of a role in place, and brings back what lay at the paths that the version does not use.
+    /// Installs the files of a role, and restores the originals at the paths that the version does not use.
     pub(super) fn install(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
         self.reserve_paths(version)?;
         let files = version.files_for(role);
@@ -169,79 +206,105 @@ impl<M: FileHost> Installer<'_, M> {
         let released_paths: Vec<String> =
             self.ledger.managed_paths.keys().filter(|path| !files.contains_key(*path)).cloned().collect();
         // Every start compares the files of a service, so a failover need not wait for the disk.
-        let sync = self.id.resource().is_none() || !released_paths.is_empty();
+        let durability = if self.id.resource().is_some() && released_paths.is_empty() {
+            Durability::Unsynced
+        } else {
+            Durability::Synced
+        };
         // An earlier daemon may have staged files that are not wanted any more.
-        self.ledger.managed_paths.keys().try_for_each(|path| self.host.discard_staged(path))?;
+        for path in self.ledger.managed_paths.keys() {
+            self.host.discard_staged(path)?;
+        }
         self.back_up_manual_edits(&changes)?;
-        self.stage_all(&changes, sync)?;
+        self.stage_all(&changes, durability)?;
         if !changes.is_empty() {
             self.update_progress(|progress| {
-                (progress.installed_digest, progress.loaded_digest) =
-                    (None, planted(Planted::TakenTooEarly).then(|| digest_of(files)));
+                progress.installed_digest = None;
+                progress.loaded_digest = if planted(Planted::TakenTooEarly) { Some(digest_of(files)) } else { None };
                 progress.on_trial = false;
                 progress.units_changed |= changes.keys().any(|path| path.contains("/systemd/"));
             })?;
         }
         for (path, entry) in &changes {
-            if entry.is_some() { self.host.commit_staged(path, sync)? } else { self.host.remove(path)? }
+            match entry {
+                Some(_) => self.host.commit_staged(path, durability)?,
+                None => self.host.remove(path)?,
+            }
         }
         if self.progress.units_changed {
             self.host.reload_units()?;
         }
         self.release_paths(&released_paths, files)?;
         self.update_progress(|progress| {
-            (progress.installed_digest, progress.version) = (Some(digest_of(files)), Some(digest_of(version)));
+            progress.installed_digest = Some(digest_of(files));
+            progress.version = Some(digest_of(version));
             progress.units_changed = false;
         })
     }
 
+    /// Backs up the files that are about to be replaced and whose content hafen does not know.
     fn back_up_manual_edits(&mut self, changes: &PathChanges) -> FileResult {
         let mut notes = Vec::new();
         for path in changes.keys() {
-            let is_known_content = |on_disk: &_| {
-                self.ledger.managed_paths.get(path).is_some_and(|managed| managed.is_known_content(on_disk))
-            };
-            if let Some(edit) = self.host.read_entry(path)?.filter(|on_disk| !is_known_content(on_disk)) {
-                notes.push(format!(
-                    "{path} was edited by hand; the edit is kept as {}",
-                    self.host.back_up(path, &edit)?
-                ));
+            let Some(on_disk) = self.host.read_entry(path)? else { continue };
+            if self.ledger.managed_paths.get(path).is_some_and(|managed| managed.is_known_content(&on_disk)) {
+                continue;
             }
+            let backup = self.host.back_up(path, &on_disk)?;
+            notes.push(format!("{path} was edited by hand; the edit is kept as {backup}"));
         }
-        if notes.is_empty() { Ok(()) } else { self.update_ledger(|ledger| ledger.note = notes.join("; ")) }
+        self.store_notes(&notes)
     }
 
-    /// Keeps copies of the originals below a mount. They are not put back, because the file system may be elsewhere.
+    /// Backs up the originals below a mount. They are not restored, because the file system may be on another node.
     fn back_up_mounted_originals(&mut self, paths: &[String]) -> FileResult {
-        let (ledger, mut notes) = (Arc::clone(&self.ledger), Vec::new());
-        for (path, managed) in
-            ledger.managed_paths.iter().filter(|(path, managed)| managed.below_mount && paths.contains(path))
-        {
-            if let Some(original) = &managed.original {
-                notes.push(format!("{path} stays; what it replaced is kept as {}", self.host.back_up(path, original)?));
+        let mut notes = Vec::new();
+        for (path, managed) in &self.ledger.managed_paths {
+            if managed.below_mount
+                && paths.contains(path)
+                && let Some(original) = &managed.original
+            {
+                let backup = self.host.back_up(path, original)?;
+                notes.push(format!("{path} stays; what it replaced is kept as {backup}"));
             }
         }
-        if notes.is_empty() { Ok(()) } else { self.update_ledger(|ledger| ledger.note = notes.join("; ")) }
+        self.store_notes(&notes)
     }
 
-    /// Forgets paths, and removes the folders that were made for them.
+    /// Replaces the note in the ledger, unless there is nothing to say.
+    fn store_notes(&mut self, notes: &[String]) -> FileResult {
+        if notes.is_empty() {
+            return Ok(());
+        }
+        self.update_ledger(|ledger| ledger.note = notes.join("; "))
+    }
+
+    /// Stops managing paths, and removes the directories that were created for them.
     fn release_paths(&mut self, paths: &[String], files: &FileEntries) -> FileResult {
         if paths.is_empty() {
             return Ok(());
         }
         self.back_up_mounted_originals(paths)?;
-        let is_dir_used = |dir: &String| files.keys().any(|path| parent_dirs(path).any(|parent| parent == dir));
-        for dir in self.ledger.created_dirs.iter().rev().filter(|dir| !is_dir_used(dir)) {
-            self.host.remove_empty_dir(dir)?;
+        let used_dirs: BTreeSet<&str> = files.keys().flat_map(|path| parent_dirs(path)).collect();
+        // In reverse order, a directory comes before its parent.
+        for dir in self.ledger.created_dirs.iter().rev() {
+            if !used_dirs.contains(dir.as_str()) {
+                self.host.remove_empty_dir(dir)?;
+            }
         }
         self.update_ledger(|ledger| {
             ledger.managed_paths.retain(|path, _| files.contains_key(path));
-            ledger.created_dirs.retain(is_dir_used);
+            ledger.created_dirs.retain(|dir| used_dirs.contains(dir.as_str()));
         })
     }
 }
 
-/// The folders above a path, without the root.
+/// Whether a set has a file at this path on this node.
+pub(super) fn has_path_on(set: &FileSet, path: &str, node: &NodeId) -> bool {
+    set.eligible_nodes.contains_key(node) && set.parts.iter().any(|part| part.files.contains_key(path))
+}
+
+/// The parent directories of a path, without the root.
 pub(super) fn parent_dirs(path: &str) -> impl Iterator<Item = &str> {
     path.match_indices('/').skip(1).map(|(end, _)| &path[..end])
 }

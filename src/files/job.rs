@@ -1,9 +1,12 @@
 //! Renders and checks a set for all roles, and stores the result. A job writes files only if no service would notice;
 //! otherwise it reports them as outdated, and the plan orders an action.
 
+use super::install::has_path_on;
 use super::ledger::{FileEntries, FileSetVersion};
-use super::machine::FileResult;
-use super::{FileEntry, FileHost, FileLedger, Installer, PathChanges, RenderContext, Renderer, TemplateReads};
+use super::{
+    FileEntry, FileError, FileHost, FileLedger, FileResult, Installer, PathChanges, RenderContext, Renderer,
+    TemplateReads,
+};
 use crate::analysis::digest_of;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{FileSet, FileSetId, FileSets, FileStatus, NodeId, OnChange, ResourceId, Role, ServicePlacements};
@@ -13,7 +16,7 @@ use std::sync::Arc;
 /// Shorter lines of a secret are not hidden in output, because they occur by chance.
 const MIN_SECRET_LINE_LEN: usize = 4;
 
-/// Brings a set on a node up to date. If the node is no home of the set, removes it.
+/// Brings a set on a node up to date. If the node is not eligible for the set, removes it.
 #[derive(Debug, Clone)]
 pub struct Job {
     pub set: FileSetId,
@@ -22,7 +25,7 @@ pub struct Job {
     pub placements: Arc<ServicePlacements>,
     pub activity: ServiceActivity,
     pub kind: JobKind,
-    /// Another node has refused the newest files.
+    /// The service has failed with the newest files on another node.
     pub refused_elsewhere: bool,
     /// The resources that have a claim on the node.
     pub claimed: BTreeSet<ResourceId>,
@@ -31,9 +34,9 @@ pub struct Job {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobKind {
     Reconcile,
-    /// The service has outlived the trial of its new files.
+    /// The service has run long enough with its new files, so the previous version can be dropped.
     EndTrial,
-    /// `hafen cleanup`: put edited files back, and try refused ones again.
+    /// `hafen cleanup`: overwrite manual edits, and try refused files again.
     Cleanup,
     /// The service runs on without hafen, so its files stay.
     Abandon,
@@ -44,7 +47,7 @@ pub enum JobKind {
 pub enum ServiceActivity {
     /// It is stopped, or the set has no service.
     Idle,
-    /// No probe has looked yet.
+    /// It has not been probed yet.
     Unknown,
     Runs(Role),
     /// It starts, stops or changes its role.
@@ -55,20 +58,21 @@ pub enum ServiceActivity {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileJobResult {
     pub status: FileStatus,
-    /// Something that people should know, or empty.
+    /// A message for operators, or empty.
     pub note: String,
-    /// The resources whose place the templates read.
+    /// The resources whose placement the templates read.
     pub placement_dependencies: BTreeSet<ResourceId>,
-    /// Whether there are files to start with, be they older ones.
+    /// Whether the service can be started, if necessary with the previous version of its files.
     pub has_files: bool,
     /// The job left files as they are, because this resource needs them for its stop.
     pub awaits_stop_of: Option<ResourceId>,
 }
 
 impl FileJobResult {
-    pub fn failed(reason: String) -> Self {
+    /// The result of a job that could not run.
+    pub fn failed(error: &FileError) -> Self {
         Self {
-            status: FileStatus::Unfit(reason),
+            status: unfit(error),
             note: String::new(),
             placement_dependencies: BTreeSet::new(),
             has_files: false,
@@ -78,133 +82,162 @@ impl FileJobResult {
 }
 
 impl Job {
-    /// Whether a set of this service has this path on the node.
-    fn has_file_for(&self, service: &ResourceId, path: &str) -> bool {
-        self.sets.sets.iter().any(|(id, set)| {
-            id.resource().or(set.service.as_ref()) == Some(service)
-                && set.eligible_nodes.contains_key(&self.node)
-                && set.parts.iter().any(|part| part.files.contains_key(path))
-        })
-    }
-
     pub fn run(&self, host: &mut impl FileHost) -> FileJobResult {
         let mut installer = match Installer::open(host, self.set.clone()) {
             Ok(installer) => installer,
-            Err(error) => return FileJobResult::failed(error),
+            Err(error) => return FileJobResult::failed(&error),
         };
-        let mut template_reads = TemplateReads::default();
-        let set = self.sets.sets.get(&self.set).filter(|set| set.eligible_nodes.contains_key(&self.node));
-        if let Some(service) = installer.service_needing_files(self, set) {
-            let has_files = installer.ledger.usable_version().is_some();
-            let is_eligible_node =
-                self.sets.services.get(&service).is_some_and(|facts| facts.eligible_nodes.contains(&self.node));
-            let (status, note) = if set.is_some() && is_eligible_node {
-                // No plan stops a service for the files of another one.
-                let reason =
-                    format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
-                (FileStatus::Unfit(reason), String::new())
-            } else {
-                let note =
-                    format!("they change when {service} has stopped here, because its stop may need the present ones");
-                (FileStatus::Deferred, note)
-            };
-            return FileJobResult {
-                status,
-                note,
-                placement_dependencies: BTreeSet::new(),
-                has_files,
-                awaits_stop_of: Some(service),
-            };
+        let blocking_service = match self.local_set() {
+            Some(set) => installer.service_blocking_update(self, set),
+            None => installer.service_blocking_removal(self),
+        };
+        if let Some(service) = blocking_service {
+            return self.blocked_result(service, &installer.ledger);
         }
-        let status = installer.transfer_paths(&self.sets, &self.node).and_then(|()| match set {
-            Some(set) => installer.reconcile(self, set, &mut template_reads),
-            None if self.kind == JobKind::Abandon => installer.abandon(),
-            None => installer.remove(),
-        });
-        let (note, has_files) = (installer.ledger.note.clone(), installer.ledger.usable_version().is_some());
+        let mut template_reads = TemplateReads::default();
+        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| unfit(&error));
         FileJobResult {
-            status: status.unwrap_or_else(FileStatus::Unfit),
-            note,
+            status,
+            note: installer.ledger.note.clone(),
             placement_dependencies: template_reads.placements_of,
-            has_files,
+            has_files: installer.ledger.usable_version().is_some(),
             awaits_stop_of: None,
         }
+    }
+
+    /// The set of this job. None: it no longer exists, or the node is not eligible for it.
+    fn local_set(&self) -> Option<&FileSet> {
+        self.sets.sets.get(&self.set).filter(|set| set.eligible_nodes.contains_key(&self.node))
+    }
+
+    /// The result of a job that changes nothing, because `service` needs the installed files for its stop.
+    fn blocked_result(&self, service: ResourceId, ledger: &FileLedger) -> FileJobResult {
+        let service_stays =
+            self.sets.services.get(&service).is_some_and(|facts| facts.eligible_nodes.contains(&self.node));
+        let (status, note) = if self.local_set().is_some() && service_stays {
+            // The planner never stops a service for the files of another one, so an operator must.
+            let reason = format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
+            (FileStatus::Unfit(reason), String::new())
+        } else {
+            let note =
+                format!("they change when {service} has stopped here, because its stop may need the present ones");
+            (FileStatus::Deferred, note)
+        };
+        FileJobResult {
+            status,
+            note,
+            placement_dependencies: BTreeSet::new(),
+            has_files: ledger.usable_version().is_some(),
+            awaits_stop_of: Some(service),
+        }
+    }
+
+    /// Whether a set of this service has this path on the node.
+    fn has_file_for(&self, service: &ResourceId, path: &str) -> bool {
+        self.sets
+            .sets
+            .iter()
+            .any(|(id, set)| service_of(id, set) == Some(service) && has_path_on(set, path, &self.node))
+    }
+
+    /// The service of a ledger, if it has a claim on the node.
+    fn claimed_service<'l>(&self, ledger: &'l FileLedger) -> Option<&'l ResourceId> {
+        ledger.service.as_ref().filter(|service| self.claimed.contains(*service))
     }
 }
 
 impl<M: FileHost> Installer<'_, M> {
-    /// A service with a claim whose files this job would remove, or would take over from another set.
-    fn service_needing_files(&self, job: &Job, set: Option<&FileSet>) -> Option<ResourceId> {
-        let claimed_service =
-            |ledger: &FileLedger| ledger.service.clone().filter(|service| job.claimed.contains(service));
-        let Some(set) = set else {
-            let keeps_files = job.kind == JobKind::Abandon || planted(Planted::FilesLeaveEarly);
+    fn run_job(&mut self, job: &Job, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
+        self.transfer_paths(&job.sets, &job.node)?;
+        match job.local_set() {
+            Some(set) => self.reconcile(job, set, template_reads),
+            None if job.kind == JobKind::Abandon => self.abandon(),
+            None => self.remove(),
+        }
+    }
+
+    /// A service with a claim that would lose files if this set were removed.
+    fn service_blocking_removal(&self, job: &Job) -> Option<ResourceId> {
+        if job.kind == JobKind::Abandon || planted(Planted::FilesLeaveEarly) {
+            return None;
+        }
+        let service = match &self.ledger.service {
+            Some(service) => service,
             // A ledger of an older release does not name its service.
-            let set_service = job.sets.sets.get(&self.id).and_then(|set| set.service.clone());
-            let set_service =
-                set_service.filter(|service| self.ledger.service.is_none() && job.claimed.contains(service));
-            let service = claimed_service(&self.ledger).or(set_service).filter(|_| !keeps_files)?;
-            let is_inherited = self.ledger.paths_in_use().all(|path| job.has_file_for(&service, path));
-            return (!is_inherited).then_some(service);
+            None => job.sets.sets.get(&self.id)?.service.as_ref()?,
         };
-        let own_service = self.id.resource().or(set.service.as_ref());
+        if !job.claimed.contains(service) || self.ledger.paths_in_use().all(|path| job.has_file_for(service, path)) {
+            return None;
+        }
+        Some(service.clone())
+    }
+
+    /// Another service with a claim whose files this set would replace.
+    fn service_blocking_update(&self, job: &Job, set: &FileSet) -> Option<ResourceId> {
         // The service was renamed, and has yet to stop under its previous name.
-        if let Some(previous_service) =
-            claimed_service(&self.ledger).filter(|service| !job.sets.services.contains_key(service))
+        if let Some(service) = job.claimed_service(&self.ledger)
+            && !job.sets.services.contains_key(service)
         {
-            return Some(previous_service);
+            return Some(service.clone());
         }
         for other_ledger in self.host.other_ledgers(&self.id) {
-            // Between two sets of one service, a file changes as it does within a set.
-            let Some(service) = claimed_service(&other_ledger).filter(|service| Some(service) != own_service) else {
+            let Some(service) = job.claimed_service(&other_ledger) else { continue };
+            // A file that moves between two sets of one service changes as it does within a set.
+            if Some(service) == service_of(&self.id, set) {
                 continue;
-            };
-            let is_used_by_other = |(path, _): (&String, _)| {
-                other_ledger.paths_in_use().any(|used_path| self.is_same_file(used_path, path))
-            };
-            if set.files().any(is_used_by_other) {
-                return Some(service);
+            }
+            for (path, _) in set.files() {
+                if other_ledger.paths_in_use().any(|used_path| self.is_same_file(used_path, path)) {
+                    return Some(service.clone());
+                }
             }
         }
         None
     }
 
+    /// Prepares the newest version, and installs the usable one where that disturbs no service.
     fn reconcile(&mut self, job: &Job, set: &FileSet, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
-        let is_cleanup = job.kind == JobKind::Cleanup;
         if matches!(job.kind, JobKind::EndTrial | JobKind::Cleanup) {
             self.update_progress(|progress| progress.on_trial = false)?;
         }
-        if is_cleanup {
+        if job.kind == JobKind::Cleanup {
             self.update_ledger(|ledger| ledger.refused = None)?;
         }
-        let problem = self.prepare(job, set, template_reads).unwrap_or_else(|error| Some(FileStatus::Unfit(error)));
-        let ledger = Arc::clone(&self.ledger);
-        let status = match (ledger.usable_version(), job.activity) {
-            (None, _) | (_, ServiceActivity::Busy) => FileStatus::Deferred,
-            (Some(version), ServiceActivity::Runs(role)) => {
-                self.reconcile_running(version, role, &set.on_change, is_cleanup)?
-            }
-            (Some(version), _) if self.id.resource().is_none() => self.reconcile_node_files(version, is_cleanup)?,
-            (Some(version), _) if !version.below_mount.is_empty() || self.unit_invocation_id()?.is_some() => {
-                FileStatus::Deferred
-            }
-            // A service that runs here already may be found only with the files that it was started with.
-            (Some(version), ServiceActivity::Unknown) if self.would_replace_a_file(version)? => FileStatus::Deferred,
-            (Some(version), activity) => {
-                let status = self.install_unless_edited(version, Role::Started, is_cleanup)?;
-                if activity == ServiceActivity::Idle {
-                    // Whoever starts the service now, it reads these files.
-                    self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
-                }
-                status
-            }
-        };
+        let problem = self.prepare(job, set, template_reads).unwrap_or_else(|error| Some(unfit(&error)));
+        let status = self.reconcile_usable_version(job, set)?;
+        // These two make the cluster act, so a problem of the newest version must not hide them.
+        if matches!(status, FileStatus::Outdated | FileStatus::OnTrial) {
+            return Ok(status);
+        }
         let refused = self.ledger.refused.clone().map(FileStatus::Refused);
-        Ok(if matches!(status, FileStatus::Outdated | FileStatus::OnTrial) {
-            status
-        } else {
-            problem.or(refused).unwrap_or(status)
-        })
+        Ok(problem.or(refused).unwrap_or(status))
+    }
+
+    fn reconcile_usable_version(&mut self, job: &Job, set: &FileSet) -> FileResult<FileStatus> {
+        let ledger = Arc::clone(&self.ledger);
+        let Some(version) = ledger.usable_version() else { return Ok(FileStatus::Deferred) };
+        let edits = if job.kind == JobKind::Cleanup { ManualEdits::Overwrite } else { ManualEdits::Keep };
+        match job.activity {
+            ServiceActivity::Busy => return Ok(FileStatus::Deferred),
+            ServiceActivity::Runs(role) => return self.reconcile_running(version, role, &set.on_change, edits),
+            ServiceActivity::Idle | ServiceActivity::Unknown => {}
+        }
+        if self.id.resource().is_none() {
+            return self.reconcile_node_files(version, edits);
+        }
+        if !version.below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
+            return Ok(FileStatus::Deferred);
+        }
+        // If the service already runs here, a probe may find it only with the files that it was started with.
+        if job.activity == ServiceActivity::Unknown && self.would_replace_a_file(version)? {
+            return Ok(FileStatus::Deferred);
+        }
+        let status = self.install_unless_edited(version, Role::Started, edits)?;
+        if job.activity == ServiceActivity::Idle {
+            // The service is stopped, so its next start reads these files, no matter who starts it.
+            self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
+        }
+        Ok(status)
     }
 
     fn would_replace_a_file(&self, version: &FileSetVersion) -> FileResult<bool> {
@@ -233,20 +266,23 @@ impl<M: FileHost> Installer<'_, M> {
         let renderer = Renderer::new(&job.sets);
         let version = self.render(&renderer, set, &job.node, &placements);
         *template_reads = renderer.take_reads();
-        if let (Err(_), Some(unplaced)) = (&version, &template_reads.unplaced) {
+        if version.is_err()
+            && let Some(unplaced) = &template_reads.unplaced
+        {
             return Ok(Some(FileStatus::Waiting(unplaced.clone())));
         }
         let last_nodes = template_reads
             .placements_of
             .iter()
             .filter_map(|name| Some((name.clone(), placements.get(name)?.node.clone()?)));
-        let (version, installed_version) = (version?, self.progress.version);
+        let version = version?;
+        let installed_version = self.progress.version;
         let is_idle = matches!(job.activity, ServiceActivity::Idle | ServiceActivity::Unknown);
         let awaits_mount = is_idle && !version.below_mount.is_empty();
         if self.ledger.newest.is_none() && !awaits_mount {
             self.adopt_matching_files(&version)?;
         }
-        let service = self.id.resource().or(set.service.as_ref()).cloned();
+        let service = service_of(&self.id, set).cloned();
         self.update_ledger(|ledger| {
             ledger.last_nodes = last_nodes.collect();
             ledger.set_newest(version, set.stamp, installed_version);
@@ -257,13 +293,15 @@ impl<M: FileHost> Installer<'_, M> {
             return Ok(Some(FileStatus::Deferred));
         }
         match self.check_newest() {
+            Ok(()) => Ok(None),
             Err(error) if is_idle && is_missing_address_error(&job.sets, &self.id, &error) => {
                 Ok(Some(FileStatus::Deferred))
             }
-            check_result => check_result.map(|()| None),
+            Err(error) => Err(error),
         }
     }
 
+    /// Renders a set for all of its roles, with its secrets decrypted.
     pub(super) fn render(
         &self,
         renderer: &Renderer,
@@ -287,142 +325,197 @@ impl<M: FileHost> Installer<'_, M> {
         for &role in set.roles() {
             let rendered = renderer.render(&self.id, RenderContext { node, role, placements, secrets: &secrets });
             let mut files = FileEntries::new();
-            for (path, file) in rendered.map_err(|error| version.redact(error.to_string()))? {
-                let (owner, group) = self.host.resolve_owner(file.owner.as_deref(), file.group.as_deref())?;
-                files
-                    .insert(path, FileEntry { bytes: file.text.into(), is_link: false, owner, group, mode: file.mode });
+            for (path, file) in rendered.map_err(|error| FileError::Render(version.redact(error.to_string())))? {
+                let owner = self.host.resolve_owner(file.owner.as_deref(), file.group.as_deref())?;
+                let entry = FileEntry {
+                    bytes: file.text.into(),
+                    is_link: false,
+                    owner: owner.user,
+                    group: owner.group,
+                    mode: file.mode,
+                };
+                files.insert(path, entry);
             }
             if role == Role::Promoted { version.promoted = Some(files) } else { version.start_files = files }
         }
         Ok(version)
     }
 
-    /// A service that runs with the same files already needs no restart, and has the role that they say.
+    /// Treats files that already have the rendered content as loaded. A service that runs with them needs no restart, and
+    /// has the role for which they were rendered.
     fn adopt_matching_files(&mut self, version: &FileSetVersion) -> FileResult {
         for files in version.files_by_role() {
-            if self.required_changes(files)?.is_empty() {
-                let unit = version.unit.as_ref().filter(|_| *files != version.start_files);
-                let promoted_invocation = unit.map_or(Ok(None), |unit| self.host.unit_invocation_id(unit))?;
-                self.update_progress(|progress| {
-                    (progress.loaded_digest, progress.promoted_invocation) =
-                        (Some(digest_of(files)), promoted_invocation)
-                })?;
+            if !self.required_changes(files)?.is_empty() {
+                continue;
             }
+            let promoted_invocation = match &version.unit {
+                Some(unit) if *files != version.start_files => self.host.unit_invocation_id(unit)?,
+                Some(_) | None => None,
+            };
+            self.update_progress(|progress| {
+                progress.loaded_digest = Some(digest_of(files));
+                progress.promoted_invocation = promoted_invocation;
+            })?;
         }
         Ok(())
     }
 
+    /// Checks the newest version, unless it has passed already.
     pub(super) fn check_newest(&mut self) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
-        let Some(version) = ledger.newest.as_ref().filter(|_| !ledger.checked) else { return Ok(()) };
-        if let Some(conflict) = self.find_path_conflict(version)? {
-            return Err(conflict);
+        let Some(version) = &ledger.newest else { return Ok(()) };
+        if ledger.checked {
+            return Ok(());
+        }
+        if let Some(path) = self.find_path_conflict(version)? {
+            return Err(FileError::PathConflict { path });
         }
         self.run_checks(version, &PathChanges::new())?;
         self.update_ledger(FileLedger::mark_checked)
     }
 
-    /// Installs files, unless that would only undo an edit by hand.
+    /// Installs files, unless that would only undo a manual edit that is to be kept.
     fn install_unless_edited(
         &mut self,
         version: &FileSetVersion,
         role: Role,
-        is_cleanup: bool,
+        edits: ManualEdits,
     ) -> FileResult<FileStatus> {
         let files = version.files_for(role);
-        if self.progress.installed_digest == Some(digest_of(files)) && !is_cleanup {
+        if self.progress.installed_digest == Some(digest_of(files)) && edits == ManualEdits::Keep {
             for (path, entry) in files {
                 if self.host.read_entry(path)?.is_some_and(|on_disk| on_disk != *entry) {
                     return Ok(FileStatus::Edited(path.clone()));
                 }
             }
         }
-        self.install(version, role).map(|()| FileStatus::Ready)
+        self.install(version, role)?;
+        Ok(FileStatus::Ready)
     }
 
+    /// Reconciles the files of a service that runs in this role.
     fn reconcile_running(
         &mut self,
         version: &FileSetVersion,
         role: Role,
         on_change: &OnChange,
-        is_cleanup: bool,
+        edits: ManualEdits,
     ) -> FileResult<FileStatus> {
         let desired_digest = Some(digest_of(version.files_for(role)));
         let has_loaded_files = self.progress.loaded_digest == desired_digest;
         if !has_loaded_files && *on_change != OnChange::Ignore {
-            return self.check_disk_space(version, role).map(|()| FileStatus::Outdated);
+            self.check_disk_space(version, role)?;
+            return Ok(FileStatus::Outdated);
         }
-        let status = self.install_unless_edited(version, role, is_cleanup)?;
+        let status = self.install_unless_edited(version, role, edits)?;
         if self.progress.loaded_digest != desired_digest && on_change.is_in_place() {
             return Ok(FileStatus::Outdated);
         }
         if has_loaded_files {
-            // A file that was put back is no reason for a restart.
+            // Restoring an edited or deleted file needs no restart: the service has loaded this content.
             self.update_progress(|progress| progress.loaded_digest = desired_digest)?;
             if self.progress.on_trial {
                 return Ok(FileStatus::OnTrial);
             }
-            if role != Role::Unpromoted
-                || self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted == version.promoted)
-            {
+            // An unpromoted copy has not tried the files of the promoted role, so it keeps the previous version if they differ.
+            let has_same_promoted_files =
+                self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted == version.promoted);
+            if role != Role::Unpromoted || has_same_promoted_files {
                 self.update_ledger(FileLedger::end_trial)?;
             }
         }
         Ok(status)
     }
 
-    fn reconcile_node_files(&mut self, version: &FileSetVersion, is_cleanup: bool) -> FileResult<FileStatus> {
-        let status = self.install_unless_edited(version, Role::Started, is_cleanup)?;
-        match self.run_on_change(&version.on_change) {
-            Ok(()) => self.update_ledger(FileLedger::end_trial).map(|()| status),
-            Err(error) => match (self.fall_back(&error)?, self.ledger.previous.clone()) {
-                (true, Some(previous)) => self.reconcile_node_files(&previous, false),
-                // The files are not to blame. From now on only the command is tried again.
-                _ => self.update_ledger(FileLedger::end_trial).and(Err(error)),
-            },
+    /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous files.
+    fn reconcile_node_files(&mut self, version: &FileSetVersion, edits: ManualEdits) -> FileResult<FileStatus> {
+        let status = self.install_unless_edited(version, Role::Started, edits)?;
+        let Err(error) = self.run_on_change(&version.on_change) else {
+            self.update_ledger(FileLedger::end_trial)?;
+            return Ok(status);
+        };
+        if self.fall_back(&error.to_string())?
+            && let Some(previous) = self.ledger.previous.clone()
+        {
+            return self.reconcile_node_files(&previous, ManualEdits::Keep);
         }
+        // The files are not the cause. From now on only the command is tried again.
+        self.update_ledger(FileLedger::end_trial)?;
+        Err(error)
     }
 
+    /// Runs the `onChange` command if the installed files have not been loaded yet.
     fn run_on_change(&mut self, on_change: &OnChange) -> FileResult {
-        if let (OnChange::Command(command), true) =
-            (on_change, self.progress.loaded_digest != self.progress.installed_digest)
+        if let OnChange::Command(command) = on_change
+            && self.progress.loaded_digest != self.progress.installed_digest
         {
-            let result = self.host.run_on_change(&self.id, command);
-            result.map_err(|error| self.ledger.redact(format!("`{}` fails: {error}", command[0])))?;
+            self.host.run_on_change(&self.id, command).map_err(|error| FileError::OnChangeFailed {
+                program: self.ledger.redact(command[0].clone()),
+                output: self.ledger.redact(error.to_string()),
+            })?;
         }
         self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)
     }
 
+    /// Stops managing the set, and leaves its files in place.
     fn abandon(&mut self) -> FileResult<FileStatus> {
         let mut notes = vec!["the files stay, because their service runs on".to_owned()];
-        for (path, original) in
-            self.ledger.managed_paths.iter().filter_map(|(path, managed)| Some((path, managed.original.as_ref()?)))
-        {
-            notes.push(format!("what {path} replaced is kept as {}", self.host.back_up(path, original)?));
+        for (path, managed) in &self.ledger.managed_paths {
+            if let Some(original) = &managed.original {
+                let backup = self.host.back_up(path, original)?;
+                notes.push(format!("what {path} replaced is kept as {backup}"));
+            }
         }
         Arc::make_mut(&mut self.ledger).note = notes.join("; ");
-        self.host.save_ledger(&self.id, None).map(|()| FileStatus::Removed)
+        self.host.save_ledger(&self.id, None)?;
+        Ok(FileStatus::Removed)
     }
 
+    /// Removes the files of the set, and restores the originals.
     fn remove(&mut self) -> FileResult<FileStatus> {
         if self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
         }
         let ledger = Arc::clone(&self.ledger);
         self.install(&FileSetVersion::default(), Role::Started)?;
-        // The command may need the files that are gone now, so its failure is only told.
-        if let Some(version) = ledger.usable_version().filter(|_| self.id.resource().is_none())
+        // The command may need the files that are gone now, so its failure is only noted.
+        if self.id.resource().is_none()
+            && let Some(version) = ledger.usable_version()
             && let Err(error) = self.run_on_change(&version.on_change)
         {
             let note = &mut Arc::make_mut(&mut self.ledger).note;
-            *note = format!("{note}; after the removal {error}").trim_start_matches("; ").to_owned();
+            if !note.is_empty() {
+                note.push_str("; ");
+            }
+            note.push_str(&format!("after the removal {error}"));
         }
-        self.host.save_ledger(&self.id, None).map(|()| FileStatus::Removed)
+        self.host.save_ledger(&self.id, None)?;
+        Ok(FileStatus::Removed)
     }
 }
 
+/// What a job does with an installed file that somebody has edited.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum ManualEdits {
+    Keep,
+    Overwrite,
+}
+
+/// The resource that reads the files of a set.
+fn service_of<'a>(id: &'a FileSetId, set: &'a FileSet) -> Option<&'a ResourceId> {
+    id.resource().or(set.service.as_ref())
+}
+
+fn unfit(error: &FileError) -> FileStatus {
+    FileStatus::Unfit(error.to_string())
+}
+
 /// Whether a check failed only because the address of the service is on another node, as `nginx -t` does.
-pub(super) fn is_missing_address_error(sets: &FileSets, id: &FileSetId, error: &str) -> bool {
+pub(super) fn is_missing_address_error(sets: &FileSets, id: &FileSetId, error: &FileError) -> bool {
+    /// The C library's text for `EADDRNOTAVAIL`.
+    const ADDRESS_NOT_AVAILABLE: &str = "Cannot assign requested address";
+
+    let FileError::CheckFailed { output, .. } = error else { return false };
     let address = id.resource().and_then(|resource| sets.services.get(resource)?.address.as_ref());
-    address.is_some_and(|address| error.contains(address)) && error.contains("Cannot assign requested address")
+    address.is_some_and(|address| output.contains(address)) && output.contains(ADDRESS_NOT_AVAILABLE)
 }

@@ -29,37 +29,37 @@ pub struct FileEntry {
 /// By path.
 pub(super) type FileEntries = BTreeMap<String, FileEntry>;
 
-/// What must outlive a power cut. It changes with the text of the files, and not in a failover.
+/// The state of a set that must survive a power loss. It changes with the content of the files, and not in a failover.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileLedger {
     pub(super) newest: Option<FileSetVersion>,
     /// Whether `newest` has passed its check.
     pub(super) checked: bool,
-    /// Why the service did not take `newest`.
+    /// Why the service failed with `newest`.
     pub(super) refused: Option<String>,
-    /// Another node has refused `newest`, so it is no version to return to.
+    /// The service failed with `newest` on another node, so it must not become the version to fall back to.
     #[serde(rename = "doubted")]
     pub(super) refused_elsewhere: bool,
     /// The stamp of the set from which `newest` comes.
     stamp: Digest,
-    /// `newest` differs from `former` only because a service has moved.
+    /// `newest` differs from `previous` only because a service has moved.
     #[serde(rename = "only_moved")]
     only_placement_changed: bool,
-    /// The version to return to, until the service has taken `newest`.
+    /// The version to fall back to, until the service has run successfully with `newest`.
     #[serde(rename = "former")]
     pub(super) previous: Option<FileSetVersion>,
     #[serde(rename = "held")]
     pub(super) managed_paths: BTreeMap<String, ManagedPath>,
-    /// Folders that were made for the files.
+    /// Directories that were created for the files.
     #[serde(rename = "folders")]
     pub(super) created_dirs: BTreeSet<String>,
     /// Where the resources that the templates name ran last.
     #[serde(rename = "arrived")]
     pub(super) last_nodes: BTreeMap<ResourceId, NodeId>,
-    /// The resource that reads the files. It is kept here, because they must outlast their document while it runs.
+    /// The resource that reads the files. It is stored here, because they stay while it runs, even without a manifest.
     pub(super) service: Option<ResourceId>,
-    /// Says where the last edits by hand were put.
+    /// A message for operators that says where the last backups are.
     pub(super) note: String,
 }
 
@@ -83,14 +83,14 @@ pub(super) struct FileSetVersion {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ManagedPath {
-    /// What lay there before.
+    /// The file that was there before hafen managed the path.
     pub original: Option<FileEntry>,
     /// What hafen may have written there. Anything else is an edit by hand.
     pub written: BTreeSet<Digest>,
     pub below_mount: bool,
 }
 
-/// How far the files have come. That of a service ends with the boot, as the service does.
+/// Which files are installed and loaded. For a service, this is reset by a reboot, which also stops the service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstallProgress {
@@ -105,12 +105,12 @@ pub struct InstallProgress {
     /// The claim whose start has begun.
     #[serde(rename = "started")]
     pub(super) start_epoch: Option<Epoch>,
-    /// The service has just taken new files. If it fails now, they are to blame.
+    /// The service has just loaded new files. If it fails now, they are taken to be the cause.
     #[serde(rename = "trying")]
     pub(super) on_trial: bool,
     /// systemd has yet to read changed units.
     pub(super) units_changed: bool,
-    /// systemd's id of the run of the unit that was promoted.
+    /// The `InvocationID` that the systemd unit had when it was promoted.
     #[serde(rename = "promoted")]
     pub promoted_invocation: Option<String>,
 }
@@ -118,10 +118,13 @@ pub struct InstallProgress {
 impl FileLedger {
     /// The version that may be put in place.
     pub(super) fn usable_version(&self) -> Option<&FileSetVersion> {
-        self.newest.as_ref().filter(|_| self.checked && self.refused.is_none()).or(self.previous.as_ref())
+        match &self.newest {
+            Some(newest) if self.checked && self.refused.is_none() => Some(newest),
+            Some(_) | None => self.previous.as_ref(),
+        }
     }
 
-    /// Whether there are former files to return to if the service does not take the newest.
+    /// Whether there is a previous version to fall back to if the service fails with the newest.
     pub fn is_on_trial(&self) -> bool {
         self.checked && self.refused.is_none() && self.previous.is_some()
     }
@@ -132,6 +135,7 @@ impl FileLedger {
         }
     }
 
+    /// Stores a newly rendered version, and decides which version is kept to fall back to.
     pub(super) fn set_newest(&mut self, version: FileSetVersion, stamp: Digest, installed_version: Option<Digest>) {
         let is_same_commit = std::mem::replace(&mut self.stamp, stamp) == stamp;
         if self.newest.as_ref() == Some(&version) {
@@ -140,25 +144,31 @@ impl FileLedger {
         let has_same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
         self.only_placement_changed =
             is_same_commit && has_same_secrets && (self.previous.is_none() || self.only_placement_changed);
-        // The former version stays if the service has yet to leave it.
-        if self
+        // The previous version stays if it is still installed, or if its replacement has failed on another node.
+        let keeps_previous = self
             .previous
             .as_ref()
-            .is_none_or(|previous| !self.refused_elsewhere && installed_version != Some(digest_of(previous)))
-        {
+            .is_some_and(|previous| self.refused_elsewhere || installed_version == Some(digest_of(previous)));
+        if !keeps_previous {
             self.previous = self.usable_version().cloned();
         }
+        // A return to the previous version needs no new check.
         self.checked = self.previous.take_if(|previous| *previous == version).is_some();
-        (self.newest, self.refused, self.refused_elsewhere) = (Some(version), None, false);
+        self.newest = Some(version);
+        self.refused = None;
+        self.refused_elsewhere = false;
     }
 
-    /// Files that name a node which their service has left are nothing to return to.
+    /// Records that the newest version has passed its checks.
     pub(super) fn mark_checked(&mut self) {
         self.checked = true;
-        self.previous.take_if(|_| self.only_placement_changed);
+        // The previous files name a node that a service has left, so falling back to them would not help.
+        if self.only_placement_changed {
+            self.previous = None;
+        }
     }
 
-    /// The paths that the set has rendered and still holds. A path that it has only inherited is none of them.
+    /// The managed paths for which the set has rendered a file. This excludes paths that another set has only handed over.
     pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &String> {
         self.managed_paths.keys().filter(|path| self.versions().any(|version| version.start_files.contains_key(*path)))
     }
@@ -175,9 +185,13 @@ impl FileLedger {
 
 impl FileSetVersion {
     pub fn files_for(&self, role: Role) -> &FileEntries {
-        self.promoted.as_ref().filter(|_| role == Role::Promoted).unwrap_or(&self.start_files)
+        match &self.promoted {
+            Some(promoted) if role == Role::Promoted => promoted,
+            Some(_) | None => &self.start_files,
+        }
     }
 
+    /// The files of each role, without duplicates.
     pub fn files_by_role(&self) -> impl Iterator<Item = &FileEntries> {
         [&self.start_files].into_iter().chain(self.promoted.as_ref().filter(|promoted| **promoted != self.start_files))
     }

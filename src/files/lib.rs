@@ -1,9 +1,9 @@
-//! Rendered files: what they say, and how they get onto a node and off it again.
+//! Rendered files: their content, and how they are installed on a node and removed again.
 //!
-//! `facts`: what templates see of a commit. `render` and `engine`: templates → texts. `survey`: all sets of a commit,
-//! rendered once. `ledger`: what a node remembers. `job`: when files are checked. `keeper`: how a service takes them
-//! over. `install`: how they are written. `attempt`: the check of a push.
-//! `memory`: a machine for tests and the simulator.
+//! `facts`: the nodes and services that templates see. `render` and `engine`: templates → texts. `analysis`: renders
+//! all sets of a commit once. `ledger`: what a node stores about a set. `job`: prepares and checks a set. `installer`:
+//! installs it around an action of its service. `install`: writes the files. `push_check`: checks a pushed commit.
+//! `machine`: the trait for IO. `memory`: its implementation for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
 //! - no file is put in place before its whole set has passed the check;
@@ -14,6 +14,7 @@
 
 mod analysis;
 mod engine;
+mod error;
 mod facts;
 mod install;
 mod installer;
@@ -28,11 +29,12 @@ mod tests;
 
 pub use analysis::{FileSetAnalysis, analyze_file_sets, sample_placements};
 pub use engine::{included_paths, resolve_relative_path};
+pub use error::{FileError, FileResult};
 pub use facts::template_facts;
 pub use installer::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
-pub use machine::{FileHost, PathChanges};
+pub use machine::{Durability, FileHost, FileOwner, PathChanges};
 pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{
     RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateReads, secret_placeholders,
@@ -40,7 +42,7 @@ pub use render::{
 
 /// The largest template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;
-/// The largest sum of the templates of a commit: a quarter of the largest target.
+/// The largest sum of the templates of a commit: a quarter of the size limit of a deployed configuration.
 pub const MAX_TOTAL_TEMPLATE_BYTES: usize = 16 << 20;
 /// The most files in a set. A start compares them all.
 pub const MAX_FILES_PER_SET: usize = 1_000;

@@ -1,17 +1,29 @@
-//! All work with files is made of these steps on a machine.
+//! The IO that installing files needs from a machine.
 
-use super::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
+use super::{FileEntry, FileLedger, FileResult, FileSetRecords, InstallProgress};
 use hafen_model::{FileSetId, SecretRefs};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What is to lie at each path. None: nothing.
+/// The new content of each path. None: the path is removed.
 pub type PathChanges = BTreeMap<String, Option<FileEntry>>;
 
-/// The error is a sentence for people.
-pub(super) type FileResult<T = ()> = Result<T, String>;
+/// Whether a write waits for the disk.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Durability {
+    /// The write survives a power loss.
+    Synced,
+    Unsynced,
+}
 
-/// A node. Each step happens whole or not at all.
+/// The numeric ids of a file's user and group.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileOwner {
+    pub user: u32,
+    pub group: u32,
+}
+
+/// The file system and programs of a node. Each step is atomic.
 pub trait FileHost {
     fn records(&self, set: &FileSetId) -> FileResult<FileSetRecords>;
     fn other_ledgers(&self, set: &FileSetId) -> Vec<Arc<FileLedger>>;
@@ -25,26 +37,27 @@ pub trait FileHost {
         path.to_owned()
     }
     fn has_dir(&self, path: &str) -> FileResult<bool>;
-    /// Writes a file beside its path, and makes the folders for it.
-    fn stage(&mut self, path: &str, entry: &FileEntry, sync: bool) -> FileResult;
+    /// Writes a temporary file next to its path, and creates the parent directories.
+    fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
     /// Puts the staged file in place.
-    fn commit_staged(&mut self, path: &str, sync: bool) -> FileResult;
+    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult;
     /// Removes the staged file, if there is one.
     fn discard_staged(&mut self, path: &str) -> FileResult;
     fn remove(&mut self, path: &str) -> FileResult;
-    /// Removes a folder, unless something lies in it.
+    /// Removes a directory if it is empty.
     fn remove_empty_dir(&mut self, path: &str) -> FileResult;
-    /// Keeps a copy of an edited file for good. Returns where.
+    /// Stores a permanent backup of a file, and returns the path of the backup.
     fn back_up(&mut self, path: &str, entry: &FileEntry) -> FileResult<String>;
 
-    /// The numbers of a user and a group. None: the daemon's own.
-    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<(u32, u32)>;
+    /// Looks up the ids of a user and a group. The default for each is the daemon's own.
+    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<FileOwner>;
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>>;
-    /// Runs a command that alone sees these changes.
+    /// Runs a command that sees the file system with these changes applied. No other process sees them.
     fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult;
     /// Runs the `onChange` of files that belong to no resource.
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult;
+    /// Runs the equivalent of `systemctl daemon-reload`.
     fn reload_units(&mut self) -> FileResult;
-    /// systemd's id of the present run of a unit. None: it does not run.
+    /// systemd's `InvocationID` of a unit, which changes with every start. None: the unit does not run.
     fn unit_invocation_id(&self, unit: &str) -> FileResult<Option<String>>;
 }

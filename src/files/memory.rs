@@ -1,8 +1,10 @@
 //! A machine in memory, for the simulator and for tests. It can die after any step, and its disk can be full.
 
 use super::install::parent_dirs;
-use super::machine::FileResult;
-use super::{FileEntry, FileHost, FileLedger, FileSetRecords, InstallProgress, PathChanges};
+use super::{
+    Durability, FileEntry, FileError, FileHost, FileLedger, FileOwner, FileResult, FileSetRecords, InstallProgress,
+    PathChanges,
+};
 use hafen_model::{FileSetId, SecretRefs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,7 +14,27 @@ pub const FAILS_CHECK_MARKER: &str = "misspelt";
 /// A file with this word passes its check, but whoever reads it fails.
 pub const FAILS_READER_MARKER: &str = "poisoned";
 
-/// Commands are paths here: the check and the reaction read the files whose paths begin like that.
+/// A simulated failure.
+#[derive(Debug, thiserror::Error)]
+enum InMemoryError {
+    #[error("the daemon is dead")]
+    DaemonDead,
+    #[error("the disk is full")]
+    DiskFull,
+    #[error("nothing is staged")]
+    NothingStaged,
+    /// Holds the output of the command.
+    #[error("{0}")]
+    CommandFailed(String),
+}
+
+impl From<InMemoryError> for FileError {
+    fn from(error: InMemoryError) -> Self {
+        Self::host(error)
+    }
+}
+
+/// A command is a path prefix here: a check or an `onChange` reads all files whose paths have this prefix.
 #[derive(Debug, Clone, Default)]
 pub struct InMemoryFileHost {
     pub files: BTreeMap<String, FileEntry>,
@@ -21,7 +43,7 @@ pub struct InMemoryFileHost {
     pub records: BTreeMap<FileSetId, FileSetRecords>,
     /// The copies of edited files.
     pub backups: Vec<FileEntry>,
-    /// What the reaction of each set read last.
+    /// What the `onChange` of each set read last.
     pub last_on_change_input: BTreeMap<FileSetId, String>,
     pub is_full: bool,
     /// The daemon dies after so many changing steps. At 0 it is dead, and all of them fail.
@@ -30,12 +52,13 @@ pub struct InMemoryFileHost {
 }
 
 impl InMemoryFileHost {
-    /// The texts of all files whose paths begin like this.
+    /// The concatenated content of all files whose paths have this prefix.
     pub fn read_by_prefix(&self, prefix: &str) -> String {
         let files = self.files.iter().filter(|(path, _)| path.starts_with(prefix));
         files.map(|(_, entry)| String::from_utf8_lossy(&entry.bytes)).collect()
     }
 
+    /// Empties the files that were not synced, and forgets the progress of services, as a power loss does.
     pub fn lose_power(&mut self) {
         for path in std::mem::take(&mut self.unsynced_paths) {
             self.files.entry(path).and_modify(|entry| entry.bytes.clear());
@@ -45,13 +68,20 @@ impl InMemoryFileHost {
         }
     }
 
-    fn consume_step(&mut self, needs_disk_space: bool) -> FileResult {
+    /// Counts a step that changes something, and fails if the daemon has died.
+    fn consume_step(&mut self) -> FileResult {
         self.steps_left = self.steps_left.map(|left| left.saturating_sub(1));
-        match self.steps_left {
-            Some(0) => Err("the daemon is dead".into()),
-            _ if needs_disk_space && self.is_full => Err("the disk is full".into()),
-            _ => Ok(()),
+        if self.steps_left == Some(0) {
+            return Err(InMemoryError::DaemonDead.into());
         }
+        Ok(())
+    }
+
+    fn require_disk_space(&self) -> FileResult {
+        if self.is_full {
+            return Err(InMemoryError::DiskFull.into());
+        }
+        Ok(())
     }
 }
 
@@ -65,16 +95,22 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn save_ledger(&mut self, set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult {
-        self.consume_step(ledger.is_some())?;
-        match ledger {
-            Some(ledger) => self.records.entry(set.clone()).or_default().ledger = Arc::new(ledger.clone()),
-            None => _ = self.records.remove(set),
+        self.consume_step()?;
+        if let Some(ledger) = ledger {
+            self.require_disk_space()?;
+            self.records.entry(set.clone()).or_default().ledger = Arc::new(ledger.clone());
+        } else {
+            self.records.remove(set);
         }
         Ok(())
     }
 
     fn save_progress(&mut self, set: &FileSetId, progress: &InstallProgress) -> FileResult {
-        self.consume_step(set.resource().is_none())?;
+        self.consume_step()?;
+        // The progress of a service is kept in a tmpfs.
+        if set.resource().is_none() {
+            self.require_disk_space()?;
+        }
         self.records.entry(set.clone()).or_default().progress = progress.clone();
         Ok(())
     }
@@ -87,30 +123,39 @@ impl FileHost for InMemoryFileHost {
         Ok(self.dirs.contains(path))
     }
 
-    fn stage(&mut self, path: &str, entry: &FileEntry, _: bool) -> FileResult {
-        self.consume_step(true)?;
+    fn stage(&mut self, path: &str, entry: &FileEntry, _: Durability) -> FileResult {
+        self.consume_step()?;
+        self.require_disk_space()?;
         self.dirs.extend(parent_dirs(path).map(str::to_owned));
         self.staged.insert(path.to_owned(), entry.clone());
         Ok(())
     }
 
-    fn commit_staged(&mut self, path: &str, sync: bool) -> FileResult {
-        self.consume_step(false)?;
-        self.files.insert(path.to_owned(), self.staged.remove(path).ok_or("nothing is staged")?);
-        _ = if sync { self.unsynced_paths.remove(path) } else { self.unsynced_paths.insert(path.to_owned()) };
+    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult {
+        self.consume_step()?;
+        let entry = self.staged.remove(path).ok_or(InMemoryError::NothingStaged)?;
+        self.files.insert(path.to_owned(), entry);
+        match durability {
+            Durability::Synced => self.unsynced_paths.remove(path),
+            Durability::Unsynced => self.unsynced_paths.insert(path.to_owned()),
+        };
         Ok(())
     }
 
     fn discard_staged(&mut self, path: &str) -> FileResult {
-        self.consume_step(false).map(|()| _ = self.staged.remove(path))
+        self.consume_step()?;
+        self.staged.remove(path);
+        Ok(())
     }
 
     fn remove(&mut self, path: &str) -> FileResult {
-        self.consume_step(false).map(|()| _ = self.files.remove(path))
+        self.consume_step()?;
+        self.files.remove(path);
+        Ok(())
     }
 
     fn remove_empty_dir(&mut self, path: &str) -> FileResult {
-        self.consume_step(false)?;
+        self.consume_step()?;
         let mut paths = self.files.keys().chain(self.staged.keys()).chain(&self.dirs);
         if !paths.any(|descendant| parent_dirs(descendant).any(|parent| parent == path)) {
             self.dirs.remove(path);
@@ -119,13 +164,14 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn back_up(&mut self, _: &str, entry: &FileEntry) -> FileResult<String> {
-        self.consume_step(true)?;
+        self.consume_step()?;
+        self.require_disk_space()?;
         self.backups.push(entry.clone());
         Ok(format!("copy {}", self.backups.len()))
     }
 
-    fn resolve_owner(&self, _: Option<&str>, _: Option<&str>) -> FileResult<(u32, u32)> {
-        Ok((0, 0))
+    fn resolve_owner(&self, _: Option<&str>, _: Option<&str>) -> FileResult<FileOwner> {
+        Ok(FileOwner { user: 0, group: 0 })
     }
 
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>> {
@@ -133,23 +179,26 @@ impl FileHost for InMemoryFileHost {
     }
 
     fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult {
-        self.consume_step(false)?;
+        self.consume_step()?;
         let mut overlaid = Self { files: self.files.clone(), ..Self::default() };
         overlaid.files.extend(overlay.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
         let text = overlaid.read_by_prefix(&command[0]);
-        text.lines().find(|line| line.contains(FAILS_CHECK_MARKER)).map_or(Ok(()), |line| Err(line.to_owned()))
+        match text.lines().find(|line| line.contains(FAILS_CHECK_MARKER)) {
+            Some(line) => Err(InMemoryError::CommandFailed(line.to_owned()).into()),
+            None => Ok(()),
+        }
     }
 
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult {
-        self.consume_step(false)?;
+        self.consume_step()?;
         let text = self.read_by_prefix(&command[0]);
         let should_fail = text.contains(FAILS_READER_MARKER);
         self.last_on_change_input.insert(set.clone(), text);
-        if should_fail { Err(FAILS_READER_MARKER.into()) } else { Ok(()) }
+        if should_fail { Err(InMemoryError::CommandFailed(FAILS_READER_MARKER.to_owned()).into()) } else { Ok(()) }
     }
 
     fn reload_units(&mut self) -> FileResult {
-        self.consume_step(false)
+        self.consume_step()
     }
 
     fn unit_invocation_id(&self, _: &str) -> FileResult<Option<String>> {

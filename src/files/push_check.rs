@@ -1,8 +1,8 @@
-//! Tries the sets of a commit that is being pushed.
+//! Checks the file sets of a commit that is being pushed.
 
 use crate::job::is_missing_address_error;
-use crate::{FileHost, Installer, PathChanges, Renderer};
-use hafen_model::{FileSetId, FileSets, NodeId, ServicePlacements};
+use crate::{FileError, FileHost, FileResult, Installer, PathChanges, Renderer};
+use hafen_model::{FileSet, FileSetId, FileSets, NodeId, ServicePlacements};
 use std::sync::Arc;
 
 /// Why a node could not use a set of a commit that is being pushed.
@@ -11,12 +11,12 @@ pub struct FileSetProblem {
     pub set: FileSetId,
     #[serde(rename = "why")]
     pub reason: String,
-    /// A file of somebody else lies at one of its paths.
+    /// A file that hafen does not manage is at one of its paths.
     #[serde(rename = "in_the_way")]
     pub is_path_conflict: bool,
 }
 
-/// Renders and checks sets on a node, and changes nothing. `is_late` ends the work early.
+/// Renders and checks sets on a node, and changes nothing. Skips the remaining sets once `is_past_deadline` holds.
 pub fn check_file_sets(
     host: &mut impl FileHost,
     sets: &Arc<FileSets>,
@@ -24,30 +24,50 @@ pub fn check_file_sets(
     placements: &Arc<ServicePlacements>,
     is_past_deadline: impl Fn() -> bool,
 ) -> Vec<FileSetProblem> {
-    let (renderer, mut node_file_changes, mut problems) = (Renderer::new(sets), PathChanges::new(), Vec::new());
-    let local_sets = sets
-        .sets
-        .iter()
-        .filter(|(_, set)| set.eligible_nodes.contains_key(node) && set.files().all(|(_, file)| !file.below_mount));
-    for (id, set) in local_sets.take_while(|_| !is_past_deadline()) {
-        let result = Installer::open(host, id.clone()).and_then(|mut installer| {
-            let version = installer.render(&renderer, set, node, placements)?;
-            let changes = installer.required_changes(&version.start_files)?;
-            let conflict = installer.find_path_conflict(&version)?;
-            if conflict.is_none() && !(installer.ledger.checked && installer.ledger.newest.as_ref() == Some(&version)) {
-                installer.run_checks(&version, &node_file_changes)?;
-            }
-            // The files of nodes are written first, so the checks of services may rely on them.
-            node_file_changes.extend(changes.into_iter().filter(|_| id.resource().is_none()));
-            Ok(conflict)
-        });
-        match result {
-            Ok(Some(reason)) => problems.push(FileSetProblem { set: id.clone(), reason, is_path_conflict: true }),
-            Err(reason) if !is_missing_address_error(sets, id, &reason) => {
-                problems.push(FileSetProblem { set: id.clone(), reason, is_path_conflict: false })
-            }
-            Ok(None) | Err(_) => {}
+    let mut check =
+        PushCheck { renderer: Renderer::new(sets), node, placements, node_file_changes: PathChanges::new() };
+    let mut problems = Vec::new();
+    for (id, set) in &sets.sets {
+        if !set.eligible_nodes.contains_key(node) || set.files().any(|(_, file)| file.below_mount) {
+            continue;
+        }
+        if is_past_deadline() {
+            break;
+        }
+        if let Err(error) = check.check_set(host, id, set)
+            && !is_missing_address_error(sets, id, &error)
+        {
+            let is_path_conflict = matches!(error, FileError::PathConflict { .. });
+            problems.push(FileSetProblem { set: id.clone(), reason: error.to_string(), is_path_conflict });
         }
     }
     problems
+}
+
+struct PushCheck<'a> {
+    renderer: Renderer,
+    node: &'a NodeId,
+    placements: &'a Arc<ServicePlacements>,
+    /// The changes of the sets without a resource. They are written first, so the checks of services may rely on them.
+    node_file_changes: PathChanges,
+}
+
+impl PushCheck<'_> {
+    fn check_set(&mut self, host: &mut impl FileHost, id: &FileSetId, set: &FileSet) -> FileResult {
+        let mut installer = Installer::open(host, id.clone())?;
+        let version = installer.render(&self.renderer, set, self.node, self.placements)?;
+        let changes = installer.required_changes(&version.start_files)?;
+        let conflict = installer.find_path_conflict(&version)?;
+        let is_checked = installer.ledger.checked && installer.ledger.newest.as_ref() == Some(&version);
+        if conflict.is_none() && !is_checked {
+            installer.run_checks(&version, &self.node_file_changes)?;
+        }
+        if id.resource().is_none() {
+            self.node_file_changes.extend(changes);
+        }
+        match conflict {
+            Some(path) => Err(FileError::PathConflict { path }),
+            None => Ok(()),
+        }
+    }
 }

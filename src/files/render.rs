@@ -3,7 +3,7 @@
 use super::engine::{MAX_STEPS, SECRET_PLACEHOLDER_PREFIX, template_environment};
 use hafen_model::text::suggest;
 use hafen_model::{
-    Delimiters, FileSet, FileSetId, FileSets, FileSource, NodeId, ResourceId, Role, SecretRef, ServicePlacements,
+    Delimiters, FileSet, FileSetId, FileSets, FileSource, NodeId, ResourceId, Role, SecretRefs, ServicePlacements,
 };
 use minijinja::value::{Enumerator, Object};
 use minijinja::{Environment, Error, ErrorKind, Value};
@@ -55,13 +55,41 @@ pub struct TemplateReads {
     /// The text may differ from node to node.
     pub depends_on_node: bool,
     pub services: BTreeSet<ResourceId>,
-    /// The resources whose place they read.
+    /// The resources whose placement they read.
     pub placements_of: BTreeSet<ResourceId>,
-    /// One of these that has not arrived.
+    /// One of these resources that does not run anywhere.
     pub unplaced: Option<ResourceId>,
     has_read_secret: bool,
-    /// The last name that was not found, and the names beside it.
-    undefined_name: Option<(String, Vec<String>)>,
+    /// The last name that was not found.
+    undefined_name: Option<UndefinedName>,
+}
+
+#[derive(Debug, Clone)]
+struct UndefinedName {
+    name: String,
+    /// The names in the map in which it was looked up.
+    defined_names: Vec<String>,
+}
+
+impl UndefinedName {
+    fn help(&self) -> String {
+        match suggest::closest_match(&self.name, self.defined_names.iter().map(String::as_str)) {
+            Some(suggestion) => format!("did you mean `{suggestion}`?"),
+            None if self.defined_names.is_empty() => "define it in the manifest, or add `| default(…)`".to_owned(),
+            None => format!("there are: {}", self.defined_names.join(", ")),
+        }
+    }
+}
+
+/// Why a call of `service()` in a template fails.
+#[derive(Debug, thiserror::Error)]
+enum ServiceLookupError {
+    #[error("these files belong to no service: write `service(\"NAME\")`")]
+    NoDefault,
+    #[error("there is no service `{0}`")]
+    Unknown(ResourceId),
+    #[error("there is no service `{name}`; did you mean `{suggestion}`?")]
+    Misspelled { name: ResourceId, suggestion: String },
 }
 
 /// A mistake in a template.
@@ -70,7 +98,7 @@ pub struct TemplateError {
     /// The file that was rendered.
     pub path: String,
     pub template: String,
-    /// From 1.
+    /// Lines and columns are counted from 1.
     pub line: u32,
     pub column: u32,
     pub width: u32,
@@ -84,15 +112,19 @@ impl fmt::Display for TemplateError {
     }
 }
 
-/// Texts in place of the secrets of a set. Each changes when its secret changes in git.
+/// Placeholders for the secrets of each part of a set. A placeholder changes when its secret changes in git.
 pub fn secret_placeholders(set: &FileSet) -> Vec<BTreeMap<String, String>> {
-    let placeholder = |(name, secret): (&String, &SecretRef)| {
-        (
-            name.clone(),
-            format!("{SECRET_PLACEHOLDER_PREFIX}{name}, {})", secret.comparison_key().trim_matches(['(', ')'])),
-        )
-    };
-    set.parts.iter().map(|part| part.secrets.iter().map(placeholder).collect()).collect()
+    set.parts.iter().map(|part| placeholders_for(&part.secrets)).collect()
+}
+
+fn placeholders_for(secrets: &SecretRefs) -> BTreeMap<String, String> {
+    let mut placeholders = BTreeMap::new();
+    for (name, secret) in secrets {
+        let key = secret.comparison_key();
+        let key = key.trim_matches(['(', ')']);
+        placeholders.insert(name.clone(), format!("{SECRET_PLACEHOLDER_PREFIX}{name}, {key})"));
+    }
+    placeholders
 }
 
 /// Renders the sets of one commit. It compiles each template once.
@@ -114,9 +146,11 @@ impl Renderer {
             ];
             values.nodes.insert(name.clone(), values.tracked_map(TrackedMapKind::Other, fields));
         }
-        let (braces, brackets) =
-            (template_environment(sets, Delimiters::Braces), template_environment(sets, Delimiters::Brackets));
-        Self { values: Arc::new(values), braces, brackets }
+        Self {
+            values: Arc::new(values),
+            braces: template_environment(sets, Delimiters::Braces),
+            brackets: template_environment(sets, Delimiters::Brackets),
+        }
     }
 
     /// What the templates have read since the last call.
@@ -124,22 +158,13 @@ impl Renderer {
         std::mem::take(&mut lock(&self.values.reads))
     }
 
+    /// Renders all files of a set. An unknown set has none.
     pub fn render(&self, id: &FileSetId, context: RenderContext<'_>) -> Result<RenderedFiles, TemplateError> {
-        let (values, mut rendered, mut total_bytes) = (&self.values, RenderedFiles::new(), 0);
+        let values = &self.values;
+        let mut rendered = RenderedFiles::new();
+        let mut total_bytes = 0;
         let Some(set) = values.sets.sets.get(id) else { return Ok(rendered) };
-        // A copy that is about to run here, or to be promoted, does not wait for its own arrival.
-        let own_placement = id
-            .resource()
-            .filter(|_| context.role != Role::Unpromoted)
-            .map(|own_placement| (own_placement.clone(), context.node.clone()));
-        let (shared_values, placements, default_service) =
-            (Arc::clone(values), Arc::clone(context.placements), set.service.clone());
-        let service = Value::from_function(move |name: Option<String>| {
-            let name = name.map(ResourceId::from).or_else(|| default_service.clone());
-            shared_values
-                .service(name, &placements, own_placement.as_ref())
-                .map_err(|message| Error::new(ErrorKind::InvalidOperation, message))
-        });
+        let service = self.service_function(id, set, context);
         for (part, secrets) in set.parts.iter().zip(context.secrets) {
             let variables = [
                 ("node", values.nodes.get(context.node).cloned()),
@@ -157,11 +182,30 @@ impl Renderer {
                 total_bytes += text.len();
                 let has_secret = std::mem::take(&mut lock(&values.reads).has_read_secret);
                 let mode = source.mode.unwrap_or(if has_secret { 0o600 } else { 0o644 });
-                let (owner, group) = (source.owner.clone(), source.group.clone());
-                rendered.insert(path.clone(), RenderedFile { text, owner, group, mode, has_secret });
+                let file =
+                    RenderedFile { text, owner: source.owner.clone(), group: source.group.clone(), mode, has_secret };
+                rendered.insert(path.clone(), file);
             }
         }
         Ok(rendered)
+    }
+
+    /// The function `service()` for the templates of a set.
+    fn service_function(&self, id: &FileSetId, set: &FileSet, context: RenderContext<'_>) -> Value {
+        // The files are rendered before the service starts or is promoted here, so they assume that this has happened.
+        let own_placement = match id.resource() {
+            Some(resource) if context.role != Role::Unpromoted => Some((resource.clone(), context.node.clone())),
+            Some(_) | None => None,
+        };
+        let values = Arc::clone(&self.values);
+        let placements = Arc::clone(context.placements);
+        let default_service = set.service.clone();
+        Value::from_function(move |name: Option<String>| {
+            let name = name.map(ResourceId::from).or_else(|| default_service.clone());
+            values
+                .service(name, &placements, own_placement.as_ref())
+                .map_err(|error| Error::new(ErrorKind::InvalidOperation, error.to_string()))
+        })
     }
 
     fn render_file(&self, source: &FileSource, variables: &Value, remaining_bytes: usize) -> Result<String, Error> {
@@ -180,6 +224,7 @@ impl Renderer {
         Ok(text)
     }
 
+    /// Converts an error of the engine, and adds its position and a hint.
     fn template_error(&self, path: &str, source: &FileSource, mut error: &Error) -> TemplateError {
         // The mistake may be in an included template.
         while let Some(inner) = std::error::Error::source(error).and_then(|inner| inner.downcast_ref()) {
@@ -192,13 +237,8 @@ impl Renderer {
         let error_span = text.get(range).unwrap_or_default().lines().next().unwrap_or_default();
         let detail = error.detail().map_or_else(|| error.kind().to_string(), str::to_owned);
         let (message, help) = match (error.kind(), lock(&self.values.reads).undefined_name.take()) {
-            (ErrorKind::UndefinedError, Some((name, defined_names))) => {
-                let help = match suggest::closest_match(&name, defined_names.iter().map(String::as_str)) {
-                    Some(suggestion) => format!("did you mean `{suggestion}`?"),
-                    None if defined_names.is_empty() => "define it in the manifest, or add `| default(…)`".to_owned(),
-                    None => format!("there are: {}", defined_names.join(", ")),
-                };
-                (format!("`{name}` is not defined"), Some(help))
+            (ErrorKind::UndefinedError, Some(undefined)) => {
+                (format!("`{}` is not defined", undefined.name), Some(undefined.help()))
             }
             (ErrorKind::OutOfFuel, _) => (format!("the template takes more than {MAX_STEPS} steps"), None),
             (ErrorKind::TemplateNotFound, _) => {
@@ -210,10 +250,8 @@ impl Renderer {
             (ErrorKind::UnknownMethod, _) => (detail, Some("use a filter, such as `| items` or `| upper`".to_owned())),
             _ => (detail, None),
         };
-        let (line, column) = (
-            error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32,
-            line_prefix.chars().count() as u32 + 1,
-        );
+        let line = error.line().unwrap_or(1).clamp(1, text.lines().count().max(1)) as u32;
+        let column = line_prefix.chars().count() as u32 + 1;
         TemplateError {
             path: path.to_owned(),
             template,
@@ -234,7 +272,7 @@ struct TemplateValues {
 }
 
 impl TemplateValues {
-    /// A field without a value is not defined.
+    /// Creates a map that records its reads. A field without a value is undefined.
     fn tracked_map<'a>(
         &self,
         kind: TrackedMapKind,
@@ -244,6 +282,10 @@ impl TemplateValues {
         Value::from_object(TrackedMap { kind, fields, reads: Arc::clone(&self.reads) })
     }
 
+    fn node_list(&self, names: &[NodeId]) -> Value {
+        names.iter().filter_map(|name| self.nodes.get(name)).cloned().collect()
+    }
+
     fn string_map(&self, string_map: &BTreeMap<String, String>) -> Value {
         self.tracked_map(
             TrackedMapKind::Other,
@@ -251,33 +293,36 @@ impl TemplateValues {
         )
     }
 
+    /// The value of `service(name)`. `own_placement` overrides the node of the set's own resource.
     fn service(
         &self,
         name: Option<ResourceId>,
         placements: &ServicePlacements,
         own_placement: Option<&(ResourceId, NodeId)>,
-    ) -> Result<Value, String> {
-        let name = name.ok_or("these files belong to no service: write `service(\"NAME\")`")?;
+    ) -> Result<Value, ServiceLookupError> {
+        let name = name.ok_or(ServiceLookupError::NoDefault)?;
         let Some(facts) = self.sets.services.get(&name) else {
-            let suggestion = suggest::closest_match(name.as_str(), self.sets.services.keys().map(ResourceId::as_str));
-            return Err(format!(
-                "there is no service `{name}`{}",
-                suggestion.map(|suggestion| format!("; did you mean `{suggestion}`?")).unwrap_or_default()
-            ));
+            let known_names = self.sets.services.keys().map(ResourceId::as_str);
+            return Err(match suggest::closest_match(name.as_str(), known_names) {
+                Some(suggestion) => {
+                    ServiceLookupError::Misspelled { name: name.clone(), suggestion: suggestion.to_string() }
+                }
+                None => ServiceLookupError::Unknown(name),
+            });
         };
         lock(&self.reads).services.insert(name.clone());
         let placement = placements.get(&facts.resource).cloned().unwrap_or_default();
         let local_node =
             own_placement.filter(|(own_resource, _)| *own_resource == facts.resource).map(|(_, node)| node);
         let node = local_node.or(placement.node.as_ref()).and_then(|node| self.nodes.get(node)).cloned();
-        let node_values = |names: &[NodeId]| names.iter().filter_map(|name| self.nodes.get(name)).cloned().collect();
+
         let fields = [
             ("name", Some(name.as_str().into())),
             ("address", facts.address.clone().map(Value::from)),
             ("params", Some(self.string_map(&facts.params))),
-            ("homes", Some(node_values(&facts.eligible_nodes))),
-            ("nodes", Some(node_values(&placement.nodes))),
-            ("node", (!facts.is_plain_clone).then(|| node.into())),
+            ("homes", Some(self.node_list(&facts.eligible_nodes))),
+            ("nodes", Some(self.node_list(&placement.nodes))),
+            ("node", if facts.is_plain_clone { None } else { Some(node.into()) }),
         ];
         Ok(self.tracked_map(
             TrackedMapKind::Service { resource: facts.resource.clone(), is_local: local_node.is_some() },
@@ -286,7 +331,7 @@ impl TemplateValues {
     }
 }
 
-/// A map that notes what is read of it.
+/// A map that records which of its fields templates read.
 #[derive(Debug)]
 struct TrackedMap {
     kind: TrackedMapKind,
@@ -303,9 +348,11 @@ enum TrackedMapKind {
 
 impl Object for TrackedMap {
     fn get_value(self: &Arc<Self>, key: &Value) -> Option<Value> {
-        let (name, mut reads) = (key.as_str()?, lock(&self.reads));
+        let name = key.as_str()?;
+        let mut reads = lock(&self.reads);
         let Some(value) = self.fields.get(name) else {
-            reads.undefined_name = Some((name.to_owned(), self.fields.keys().cloned().collect()));
+            let defined_names = self.fields.keys().cloned().collect();
+            reads.undefined_name = Some(UndefinedName { name: name.to_owned(), defined_names });
             return None;
         };
         match (&self.kind, name) {

@@ -294,7 +294,7 @@ fn secrets_are_redacted_in_check_output() {
 }
 
 /// Runs a job, and then a reload as the plan would order it.
-fn converge(host: &mut InMemoryFileHost, job: &Job) -> Result<FileStatus, String> {
+fn converge(host: &mut InMemoryFileHost, job: &Job) -> FileResult<FileStatus> {
     if job.run(host).status == FileStatus::Outdated {
         let action_files =
             ActionFiles { role: Role::Started, on_change: Some(OnChange::Reload), rejoin: None, just_failed: false };
@@ -303,7 +303,7 @@ fn converge(host: &mut InMemoryFileHost, job: &Job) -> Result<FileStatus, String
                 Installer::open(host, db_set_id())?.install_for_action(ActionKind::Reload, None, &action_files)?;
             match host.run_on_change(&db_set_id(), &["/etc/".into()]) {
                 Ok(()) => Installer::open(host, db_set_id())?.confirm_loaded(installed, Role::Started)?,
-                Err(error) if Installer::open(host, db_set_id())?.fall_back(&error)? => continue,
+                Err(error) if Installer::open(host, db_set_id())?.fall_back(&error.to_string())? => continue,
                 Err(error) => return Err(error),
             }
             break;
@@ -340,7 +340,7 @@ proptest! {
 
         let mut newest_first = interrupted_commits.iter().rev().map(|(files, ..)| files);
         if let Some(last_good) = newest_first.find(|files| !files.is_empty() && files.iter().all(|(_, text)| text.len() == 1)) {
-            prop_assert_eq!(converge(&mut host, &commit(last_good)), Ok(FileStatus::Ready));
+            prop_assert_eq!(converge(&mut host, &commit(last_good)).unwrap(), FileStatus::Ready);
             let mut expected = host_with_admin_files();
             expected.files.extend(last_good.iter().map(|(path, text)| ((*path).into(), file(text))));
             prop_assert_eq!(host.read_by_prefix("/"), expected.read_by_prefix("/"));

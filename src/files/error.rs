@@ -1,0 +1,30 @@
+//! Why the files of a set cannot be rendered, checked or installed.
+
+pub type FileResult<T = ()> = Result<T, FileError>;
+
+/// No variant holds a secret of the set: its texts are redacted when it is created.
+#[derive(Debug, thiserror::Error)]
+pub enum FileError {
+    /// An error of an implementation of [`FileHost`](crate::FileHost). This crate only passes it on.
+    #[error(transparent)]
+    Host(Box<dyn std::error::Error + Send + Sync>),
+    /// Holds the redacted message of a [`TemplateError`](crate::TemplateError).
+    #[error("{0}")]
+    Render(String),
+    /// A file that hafen does not manage is at a path of the set.
+    #[error("{path} is there and differs; `adopt: true` replaces it, and keeps it")]
+    PathConflict { path: String },
+    #[error("the check `{program}` fails: {output}")]
+    CheckFailed { program: String, output: String },
+    #[error("`{program}` fails: {output}")]
+    OnChangeFailed { program: String, output: String },
+    #[error("its files could not be prepared; `hafen status` says why")]
+    NotPrepared,
+}
+
+impl FileError {
+    /// Wraps an error of the host.
+    pub fn host(error: impl std::error::Error + Send + Sync + 'static) -> Self {
+        Self::Host(Box::new(error))
+    }
+}
