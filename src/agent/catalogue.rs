@@ -1,7 +1,7 @@
 //! Which agents are installed on this machine, and the metadata of the agents that the caller names.
 //!
 //! Names (`ocf:PROVIDER:TYPE`, `fence_…`) → [`AgentCatalogue`]. An agent is installed if its file is in one of the
-//! agents' folders and is executable. Only the named agents are run for their metadata: a few at a time, each with a
+//! agents' directories and is executable. Only the named agents are run for their metadata: a few at a time, each with a
 //! time-out. The answer is kept until the agent's file changes. If an agent does not answer, it has no metadata, and
 //! nothing is checked against it.
 
@@ -23,7 +23,7 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// services.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
-/// The folders of agents, and the metadata read so far. Clones share this metadata.
+/// The directories of agents, and the metadata read so far. Clones share this metadata.
 #[derive(Clone)]
 pub struct Catalogue {
     ocf_root: PathBuf,
@@ -90,17 +90,24 @@ impl Catalogue {
     }
 
     fn installed_agents(&self) -> BTreeSet<String> {
-        let providers = file_names_in(&self.ocf_root.join("resource.d"));
-        let ocf_agents = providers.iter().flat_map(|provider| {
-            let dir = self.ocf_root.join("resource.d").join(provider);
-            file_names_in(&dir).into_iter().filter_map(move |name| {
-                (!name.starts_with('.') && is_executable(&dir.join(&name))).then(|| format!("ocf:{provider}:{name}"))
-            })
-        });
-        let fence_agents = self.fence_dirs.iter().flat_map(|dir| {
-            file_names_in(dir).into_iter().filter(|name| is_fence_agent_name(name) && is_executable(&dir.join(name)))
-        });
-        ocf_agents.chain(fence_agents).collect()
+        let mut agents = BTreeSet::new();
+        let providers_dir = self.ocf_root.join("resource.d");
+        for provider in file_names_in(&providers_dir) {
+            let dir = providers_dir.join(&provider);
+            for name in file_names_in(&dir) {
+                if !name.starts_with('.') && is_executable(&dir.join(&name)) {
+                    agents.insert(format!("ocf:{provider}:{name}"));
+                }
+            }
+        }
+        for dir in &self.fence_dirs {
+            for name in file_names_in(dir) {
+                if is_fence_agent_name(&name) && is_executable(&dir.join(&name)) {
+                    agents.insert(name);
+                }
+            }
+        }
+        agents
     }
 
     async fn query_metadata(&self, name: &str, path: &Path) -> Option<AgentMetadata> {
@@ -122,11 +129,15 @@ impl Catalogue {
             journal_file: None,
         })
         .await;
-        let parsed = match finished.status {
-            ExecStatus::Exited(0) => metadata::parse(&finished.output),
-            status => Err(format!("it ended with {status:?}")),
+        let why = match finished.status {
+            ExecStatus::Exited(0) => match metadata::parse(&finished.output) {
+                Ok(metadata) => return Some(metadata),
+                Err(error) => error.to_string(),
+            },
+            status => format!("it ended with {status:?}"),
         };
-        parsed.inspect_err(|why| tracing::debug!(agent = name, why, "an agent printed no metadata")).ok()
+        tracing::debug!(agent = name, why, "an agent printed no metadata");
+        None
     }
 
     fn lock_cache(&self) -> std::sync::MutexGuard<'_, MetadataCache> {

@@ -6,7 +6,7 @@
 //! digits of a hash of the data directory's path, so that several daemons on one kernel do not collide. Actions that
 //! start or change a service (start, promote, demote, migrate_from, notify, reload) run in `run`, and the service's
 //! processes stay there. All other actions run in `op`, so that the process of a monitor is never taken for the
-//! service. The folder is at the root of the hierarchy and not below the daemon's own unit: systemd empties a unit's
+//! service. The directory is at the root of the hierarchy and not below the daemon's own unit: systemd empties a unit's
 //! cgroup when the unit stops or restarts, and a restart of hafen must not disturb the services. systemd does not touch
 //! cgroups that it did not create. hafen enables no controllers in its cgroups.
 //!
@@ -42,14 +42,14 @@ pub struct CgroupHandle {
     pub timer_slack: u32,
 }
 
-/// The folder that holds the cgroups of all instances. None if there is no cgroup v2.
+/// The directory that holds the cgroups of all instances. None if there is no cgroup v2.
 pub struct Cgroups {
     base_dir: Option<PathBuf>,
     warn_once: Once,
 }
 
 impl Cgroups {
-    /// Uses the given folder, or finds one. `key` is the data directory: it separates several daemons on one kernel.
+    /// Uses the given directory, or finds one. `key` is the data directory: it separates several daemons on one kernel.
     pub fn new(configured_dir: Option<PathBuf>, data_dir: &Path) -> Self {
         let base_dir = configured_dir.or_else(|| {
             let digest = Digest::of(data_dir.as_os_str().as_encoded_bytes());
@@ -112,7 +112,7 @@ impl Cgroups {
     }
 }
 
-/// Removes the empty folders when the daemon ends.
+/// Removes the empty directories when the daemon ends.
 impl Drop for Cgroups {
     fn drop(&mut self) {
         let Some(base_dir) = &self.base_dir else { return };
@@ -139,11 +139,15 @@ pub fn mount_point() -> Option<PathBuf> {
 
 /// The mount point of cgroup v2 in the text of `/proc/self/mountinfo` (proc(5)).
 fn parse_mount_point(mountinfo: &str) -> Option<PathBuf> {
-    mountinfo.lines().find_map(|line| {
-        let (mount_fields, filesystem_fields) = line.split_once(" - ")?;
-        (filesystem_fields.split(' ').next() == Some("cgroup2"))
-            .then(|| mount_fields.split(' ').nth(4).map(PathBuf::from))?
-    })
+    for line in mountinfo.lines() {
+        if let Some((mount_fields, filesystem_fields)) = line.split_once(" - ")
+            && filesystem_fields.split(' ').next() == Some("cgroup2")
+            && let Some(mount_point) = mount_fields.split(' ').nth(4)
+        {
+            return Some(mount_point.into());
+        }
+    }
+    None
 }
 
 /// The processes in a cgroup and below it.
@@ -173,8 +177,8 @@ fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
 /// only a worker of it.
 pub fn main_pids(dir: &Path) -> BTreeSet<i32> {
     let pids = &pids_in(dir) | &pids_in_login_sessions(dir);
-    let is_main = |pid: &i32| ProcessInfo::read(*pid).is_some_and(|process| !pids.contains(&process.parent));
-    pids.iter().copied().filter(is_main).collect()
+    let processes = pids.iter().filter_map(|pid| ProcessInfo::read(*pid));
+    processes.filter(|process| !pids.contains(&process.parent)).map(|process| process.pid).collect()
 }
 
 fn collect_pids(dir: &Path, depth: u32, pids: &mut BTreeSet<i32>) {

@@ -121,22 +121,22 @@ impl WatchedProcesses {
         let cgroup_events = File::open(cgroup_dir.join("cgroup.events")).ok();
         let populated = cgroup_events.as_ref().is_some_and(is_populated);
         // A service in a login session leaves its cgroup empty.
-        let cgroup_events = cgroup_events.filter(|_| populated);
+        let cgroup_events = if populated { cgroup_events } else { None };
         // SAFETY: the file belongs to the AsyncFd, and is open for as long as that.
         let cgroup_events =
             cgroup_events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
-        let (mut main_pidfds, mut exited_pid) = (Vec::new(), None);
+        let mut main_pidfds = Vec::new();
+        let mut exited_pid = None;
         for pid in main_pids(cgroup_dir).into_iter().take(MAX_MAIN_PROCESSES) {
             match pidfd_open(pid) {
                 Ok(pidfd) => main_pidfds.push((pid, pidfd)),
                 Err(_) => exited_pid = Some(pid),
             }
         }
-        (populated || exited_pid.is_some() || !main_pidfds.is_empty()).then_some(Self {
-            main_pidfds,
-            exited_pid,
-            cgroup_events,
-        })
+        if !populated && exited_pid.is_none() && main_pidfds.is_empty() {
+            return None;
+        }
+        Some(Self { main_pidfds, exited_pid, cgroup_events })
     }
 
     /// Waits for the first end. Returns the main process that ended, or None if the last process of the cgroup ended.

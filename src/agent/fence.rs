@@ -14,11 +14,12 @@
 //! answer.
 
 use super::catalogue::Catalogue;
-use super::journal::{JournalledOp, OperationJournal};
+use super::journal::{Journal, JournalledOp, OperationJournal};
 use super::ocf::{SEARCH_PATH, inherited_variables, redact, secret_values};
 use super::process::{self, OutputCapture, Program, ProgramResult};
 use super::redfish;
-use super::secrets::{self, DecryptedSecrets};
+use super::secrets::{self, DecryptedSecrets, SecretError};
+use hafen_model::compat::THIS_NODE;
 use hafen_model::{AgentMetadata, DeviceId, ExecStatus, FencingDevice, NodeId, non_power_fencing_method};
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -95,6 +96,65 @@ pub struct FenceReport {
     pub duration: Duration,
 }
 
+/// Why a request to a fence agent failed.
+#[derive(Debug, thiserror::Error)]
+enum FenceError {
+    #[error("`{agent}` {effect} and does not cut power: it proves nothing, and is not run")]
+    DoesNotCutPower { agent: String, effect: String },
+    #[error("fence agent `{agent}` is not installed on {}", THIS_NODE)]
+    NotInstalled { agent: String },
+    #[error(
+        "`{agent}` has no action `status`, so nothing reads whether the node is off: it proves nothing, and is not run"
+    )]
+    CannotReadPower { agent: String },
+    #[error(transparent)]
+    Secret(#[from] SecretError),
+    #[error("parameter `{name}` cannot be given to the agent: it has a line break")]
+    LineBreakInParameter { name: String },
+    #[error(transparent)]
+    Agent(AgentFailure),
+    #[error("off returned success, but the device still reads on")]
+    StillOn,
+    #[error("it went off by itself, and may have been saved to disk")]
+    WentOffByItself,
+    #[error("it was off before `off`, so that it may have been saved to disk, and {0}")]
+    WakeUpFailed(AgentFailure),
+    #[error("it was off before `off`, so that it may have been saved to disk, and does not read on after `on`")]
+    WakeUpHadNoEffect,
+}
+
+impl From<FenceError> for FenceReading {
+    fn from(error: FenceError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
+/// A run of an agent that failed.
+#[derive(Debug, thiserror::Error)]
+struct AgentFailure {
+    action: &'static str,
+    status: ExecStatus,
+    /// The line of the agent's output that says why, or empty.
+    message: String,
+}
+
+impl std::fmt::Display for AgentFailure {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let action = self.action;
+        match self.status {
+            ExecStatus::Exited(code) => write!(f, "`{action}` exited with {code}")?,
+            ExecStatus::NotInstalled => f.write_str("the agent or its interpreter is not installed")?,
+            ExecStatus::Failed | ExecStatus::Lingering => write!(f, "`{action}` died by a signal")?,
+            ExecStatus::NotRun => write!(f, "`{action}` could not be run")?,
+            ExecStatus::TimedOut => write!(f, "`{action}` timed out")?,
+        }
+        if !self.message.is_empty() {
+            write!(f, ": {}", self.message)?;
+        }
+        Ok(())
+    }
+}
+
 /// Runs the agent as often as necessary, within the time-out.
 pub(super) async fn run(
     request: FenceAgentRequest,
@@ -107,9 +167,9 @@ pub(super) async fn run(
         return run_redfish(request, started_at, key_file).await;
     }
     let mut session = match FenceAgentSession::prepare(&request, catalogue, journal.clone(), key_file).await {
-        Ok(run) => run,
-        Err(reason) => {
-            let reading = FenceReading::Failed(reason);
+        Ok(session) => session,
+        Err(error) => {
+            let reading = FenceReading::from(error);
             log_result(&request, &reading, started_at);
             return FenceReport { reading, output: String::new(), duration: started_at.elapsed() };
         }
@@ -131,7 +191,7 @@ pub(super) async fn run(
 /// Handles a request by Redfish, without an agent. It needs no journal entry: an HTTP request ends with the daemon.
 async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: &Path) -> FenceReport {
     let (reading, output) = match secrets::decrypt_all(&request.device.secrets, key_file) {
-        Err(reason) => (FenceReading::Failed(reason), String::new()),
+        Err(error) => (FenceError::Secret(error).into(), String::new()),
         Ok(secrets) => {
             if request.action == FenceAgentAction::Off {
                 tokio::time::sleep(request.device.delay).await;
@@ -143,6 +203,7 @@ async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: 
     FenceReport { reading, output, duration: started_at.elapsed() }
 }
 
+/// The runs of an agent for one request.
 struct FenceAgentSession<'a> {
     request: &'a FenceAgentRequest,
     journal: Arc<OperationJournal>,
@@ -154,31 +215,28 @@ struct FenceAgentSession<'a> {
     secrets: Vec<Zeroizing<String>>,
     deadline: Instant,
     output: String,
-    /// What the agent said last, in one line.
+    /// The line of the last run's output that says why it failed.
     last_message: String,
 }
 
 impl<'a> FenceAgentSession<'a> {
+    /// Checks that the agent can prove that a node is off, and decrypts its secrets.
     async fn prepare(
         request: &'a FenceAgentRequest,
         catalogue: &Catalogue,
         journal: Arc<OperationJournal>,
         key_file: &Path,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, FenceError> {
         let agent = &request.device.agent;
         let params = request.device.params.keys().chain(request.device.secrets.keys());
-        if let Some(actual_effect) = non_power_fencing_method(agent, params) {
-            return Err(format!("`{agent}` {actual_effect} and does not cut power: it proves nothing, and is not run"));
+        if let Some(effect) = non_power_fencing_method(agent, params) {
+            return Err(FenceError::DoesNotCutPower { agent: agent.clone(), effect: effect.to_string() });
         }
-        let path = catalogue
-            .agent_path(agent)
-            .ok_or_else(|| format!("fence agent `{agent}` is not installed on this node"))?;
+        let path = catalogue.agent_path(agent).ok_or_else(|| FenceError::NotInstalled { agent: agent.clone() })?;
         let metadata = catalogue.metadata(agent).await;
         // An agent without metadata is used like most agents. If it cannot read the power state, `status` fails.
         if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
-            return Err(format!(
-                "`{agent}` has no action `status`, so nothing reads whether the node is off: it proves nothing, and is not run"
-            ));
+            return Err(FenceError::CannotReadPower { agent: agent.clone() });
         }
         let secrets = secrets::decrypt_all(&request.device.secrets, key_file)?;
         let input = build_stdin(request, metadata.as_deref(), &secrets)?;
@@ -212,23 +270,21 @@ impl<'a> FenceAgentSession<'a> {
             tokio::time::sleep(RETRY_PAUSE).await;
         }
         match reading {
-            FenceReading::PoweredOn => {
-                FenceReading::Failed("off returned success, but the device still reads on".into())
-            }
+            FenceReading::PoweredOn => FenceError::StillOn.into(),
             FenceReading::PoweredOff | FenceReading::Done | FenceReading::Failed(_) | FenceReading::TimedOut => reading,
         }
     }
 
     async fn try_power_off(&mut self) -> FenceReading {
         let output_start = self.output.len();
-        match self.execute("off").await {
+        match self.execute(FenceAgentAction::Off).await {
             // `off` reports that the machine was off already, although it read on before. It may have been saved to
             // disk in between.
             ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already(output_start) => {
-                FenceReading::Failed("it went off by itself, and may have been saved to disk".into())
+                FenceError::WentOffByItself.into()
             }
             ExecStatus::Exited(0) => self.verify_off().await,
-            status => self.failure_reading("off", status),
+            status => self.failure_reading(FenceAgentAction::Off, status),
         }
     }
 
@@ -245,30 +301,22 @@ impl<'a> FenceAgentSession<'a> {
         if !self.request.device.may_keep_memory() || self.read_power().await != FenceReading::PoweredOff {
             return Ok(());
         }
-        let fail = |reason: &str| {
-            let text = format!("it was off before `off`, so that it may have been saved to disk, and {reason}");
-            Err(FenceReading::Failed(text))
-        };
-        match self.execute("on").await {
+        match self.execute(FenceAgentAction::On).await {
             ExecStatus::Exited(0) => {}
             ExecStatus::TimedOut => return Err(FenceReading::TimedOut),
-            status => {
-                let FenceReading::Failed(reason) = self.failure_reading("on", status) else {
-                    return fail("`on` failed");
-                };
-                return fail(&reason);
-            }
+            status => return Err(FenceError::WakeUpFailed(self.agent_failure(FenceAgentAction::On, status)).into()),
         }
         let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
         while self.read_power().await != FenceReading::PoweredOn {
             if Instant::now() >= verify_deadline.min(self.deadline) {
-                return fail("does not read on after `on`");
+                return Err(FenceError::WakeUpHadNoEffect.into());
             }
             tokio::time::sleep(VERIFY_PAUSE).await;
         }
         Ok(())
     }
 
+    /// Reads the power state until it is no longer on, or [`VERIFY_TIMEOUT`] has passed.
     async fn verify_off(&mut self) -> FenceReading {
         let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
         loop {
@@ -281,20 +329,20 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     async fn power_on(&mut self) -> FenceReading {
-        self.execute_with_retries("on").await
+        self.execute_with_retries(FenceAgentAction::On).await
     }
 
     async fn read_power(&mut self) -> FenceReading {
-        match self.execute("status").await {
+        match self.execute(FenceAgentAction::Status).await {
             ExecStatus::Exited(0) => FenceReading::PoweredOn,
             ExecStatus::Exited(2) => FenceReading::PoweredOff,
-            status => self.failure_reading("status", status),
+            status => self.failure_reading(FenceAgentAction::Status, status),
         }
     }
 
     async fn monitor(&mut self) -> FenceReading {
-        if self.supports_action("monitor") {
-            return self.execute_with_retries("monitor").await;
+        if self.supports_action(FenceAgentAction::Monitor) {
+            return self.execute_with_retries(FenceAgentAction::Monitor).await;
         }
         match self.read_power().await {
             FenceReading::PoweredOn | FenceReading::PoweredOff => FenceReading::Done,
@@ -302,7 +350,7 @@ impl<'a> FenceAgentSession<'a> {
         }
     }
 
-    async fn execute_with_retries(&mut self, action: &str) -> FenceReading {
+    async fn execute_with_retries(&mut self, action: FenceAgentAction) -> FenceReading {
         let mut status = self.execute(action).await;
         for _ in 0..self.request.device.retries {
             match status {
@@ -315,11 +363,12 @@ impl<'a> FenceAgentSession<'a> {
         if status == ExecStatus::Exited(0) { FenceReading::Done } else { self.failure_reading(action, status) }
     }
 
-    fn supports_action(&self, action: &str) -> bool {
-        self.metadata.as_ref().is_none_or(|metadata| metadata.actions.contains_key(action))
+    fn supports_action(&self, action: FenceAgentAction) -> bool {
+        self.metadata.as_ref().is_none_or(|metadata| metadata.actions.contains_key(action.as_str()))
     }
 
-    async fn execute(&mut self, action: &str) -> ExecStatus {
+    /// Runs the agent once.
+    async fn execute(&mut self, action: FenceAgentAction) -> ExecStatus {
         let time_left = self.deadline.saturating_duration_since(Instant::now());
         if time_left.is_zero() {
             return ExecStatus::TimedOut;
@@ -327,22 +376,24 @@ impl<'a> FenceAgentSession<'a> {
         let op = JournalledOp::Fence {
             device: self.request.device_id.clone(),
             target: self.request.target.clone(),
-            action: action.to_owned(),
+            action: action.as_str().to_owned(),
         };
-        // Readings change nothing, so the next daemon need not end them.
-        let begin_result = if matches!(action, "on" | "off") { self.journal.begin(op).map(Some) } else { Ok(None) };
-        let (entry, journal_file) = match begin_result {
-            Ok(begin_result) => begin_result.unzip(),
+        let journal = match action {
+            FenceAgentAction::On | FenceAgentAction::Off => Journal::Write,
+            FenceAgentAction::Status | FenceAgentAction::Monitor => Journal::Skip,
+        };
+        let (entry, journal_file) = match self.journal.begin_if(journal, op) {
+            Ok(begun) => begun.unzip(),
             Err(error) => {
-                self.record_output(action, &format!("failed to write the journal: {error}"));
+                self.record_output(action, &error.to_string());
                 return ExecStatus::NotRun;
             }
         };
-        let ProgramResult { status, output, stuck_child: lingering, .. } = process::run(Program {
+        let ProgramResult { status, output, stuck_child, .. } = process::run(Program {
             path: self.path.clone(),
             args: Vec::new(),
             env: environment(),
-            stdin: Some(Zeroizing::new(format!("action={action}\n{}", self.input.as_str()))),
+            stdin: Some(Zeroizing::new(format!("action={}\n{}", action.as_str(), self.input.as_str()))),
             timeout: time_left,
             capture: OutputCapture::StdoutAndStderr,
             cgroup: None,
@@ -351,17 +402,17 @@ impl<'a> FenceAgentSession<'a> {
         })
         .await;
         if let Some(entry) = entry {
-            entry.finish_after_exit(lingering);
+            entry.finish_after_exit(stuck_child);
         }
         self.record_output(action, &output);
         status
     }
 
-    fn record_output(&mut self, action: &str, output: &str) {
+    fn record_output(&mut self, action: FenceAgentAction, output: &str) {
         let output = redact(output.to_owned(), &self.secrets);
         self.last_message = error_line(&output);
         // Writing to a String does not fail.
-        let _ = writeln!(self.output, "{action}: {output}");
+        let _ = writeln!(self.output, "{}: {output}", action.as_str());
         if self.output.len() > OUTPUT_LIMIT {
             let cut_index = self.output.len() - OUTPUT_LIMIT;
             let cut_index =
@@ -370,27 +421,31 @@ impl<'a> FenceAgentSession<'a> {
         }
     }
 
-    fn failure_reading(&self, action: &str, status: ExecStatus) -> FenceReading {
-        let description = match status {
-            ExecStatus::TimedOut => return FenceReading::TimedOut,
-            ExecStatus::Exited(code) => format!("`{action}` exited with {code}"),
-            ExecStatus::NotInstalled => "the agent or its interpreter is not installed".into(),
-            ExecStatus::Failed | ExecStatus::Lingering => format!("`{action}` died by a signal"),
-            ExecStatus::NotRun => format!("`{action}` could not be run"),
-        };
-        match self.last_message.is_empty() {
-            true => FenceReading::Failed(description),
-            false => FenceReading::Failed(format!("{description}: {}", self.last_message)),
+    fn failure_reading(&self, action: FenceAgentAction, status: ExecStatus) -> FenceReading {
+        if status == ExecStatus::TimedOut {
+            return FenceReading::TimedOut;
         }
+        FenceError::Agent(self.agent_failure(action, status)).into()
+    }
+
+    fn agent_failure(&self, action: FenceAgentAction, status: ExecStatus) -> AgentFailure {
+        AgentFailure { action: action.as_str(), status, message: self.last_message.clone() }
     }
 }
 
 /// The line of an agent's output that says why it failed: its first error, else its last line. Agents of ClusterLabs
 /// put the time and `ERROR: ` before an error, and end with a hint about `-h`.
 fn error_line(output: &str) -> String {
-    let error = output.lines().find_map(|line| line.split_once("ERROR: ")).map(|(_, error)| error);
-    let last_line = || output.lines().rev().find(|line| !line.trim().is_empty() && !line.contains("use '-h'"));
-    error.or_else(last_line).unwrap_or_default().trim().chars().take(MAX_ERROR_CHARS).collect()
+    let line = match output.lines().find_map(|line| line.split_once("ERROR: ")) {
+        Some((_, error)) => error,
+        None => output.lines().rfind(|line| !line.trim().is_empty() && !line.contains("use '-h'")).unwrap_or_default(),
+    };
+    line.trim().chars().take(MAX_ERROR_CHARS).collect()
+}
+
+/// Whether an agent takes a parameter. One without metadata is assumed to take all.
+fn takes_parameter(metadata: Option<&AgentMetadata>, name: &str) -> bool {
+    metadata.is_none_or(|metadata| metadata.parameters.contains_key(name))
 }
 
 /// The lines for standard input, without `action`. The node's name goes into the parameter that the agent declares for
@@ -399,23 +454,23 @@ fn build_stdin(
     request: &FenceAgentRequest,
     metadata: Option<&AgentMetadata>,
     secrets: &DecryptedSecrets,
-) -> Result<Zeroizing<String>, String> {
+) -> Result<Zeroizing<String>, FenceError> {
     let device = &request.device;
     let plug = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
     let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
-    let is_declared = |name: &str| metadata.is_none_or(|metadata| metadata.parameters.contains_key(name));
+
     // `plug` replaces `port`. Agents that know `plug` declare both.
-    if let Some(name) = ["plug", "port"].into_iter().find(|name| is_declared(name)) {
+    if let Some(name) = ["plug", "port"].into_iter().find(|name| takes_parameter(metadata, name)) {
         lines.insert(name, plug);
     }
-    if is_declared("nodename") {
+    if takes_parameter(metadata, "nodename") {
         lines.insert("nodename", plug);
     }
     // As under Pacemaker, only the device's time-out counts: the agent's own ones are too short for slow BMCs. This
     // would also override those that the manifest sets.
     let sets_agent_timeout =
         device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
-    if metadata.is_some() && is_declared("disable_timeout") && !sets_agent_timeout {
+    if metadata.is_some() && takes_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
         lines.insert("disable_timeout", "true");
     }
     lines.extend(device.params.iter().map(|(name, value)| (name.as_str(), value.as_str())));
@@ -426,7 +481,7 @@ fn build_stdin(
     let mut text = Zeroizing::new(String::with_capacity(length));
     for (name, value) in lines {
         if name.contains(['\n', '=']) || value.contains('\n') {
-            return Err(format!("parameter `{name}` cannot be given to the agent: it has a line break"));
+            return Err(FenceError::LineBreakInParameter { name: name.to_owned() });
         }
         let _ = writeln!(text, "{name}={value}");
     }

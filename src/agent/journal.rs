@@ -76,7 +76,25 @@ pub enum InterruptedOpFate {
     Stuck,
 }
 
-/// The folder of the entries, and the present boot.
+/// An operation is not started, because its journal entry cannot be written.
+#[derive(Debug, thiserror::Error)]
+#[error("failed to write the journal: {0}")]
+pub struct JournalWriteError(pub std::io::Error);
+
+/// Whether an operation gets a journal entry. One that only reads needs none, because the next daemon need not end it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Journal {
+    Write,
+    Skip,
+}
+
+impl Journal {
+    pub fn for_action(kind: ActionKind) -> Self {
+        if matches!(kind, ActionKind::Probe | ActionKind::Monitor) { Self::Skip } else { Self::Write }
+    }
+}
+
+/// The directory of the entries, and the current boot.
 pub struct OperationJournal {
     dir: PathBuf,
     boot_id: String,
@@ -107,6 +125,18 @@ impl OperationJournal {
     /// The kernel's id of the present boot.
     pub fn boot_id(&self) -> &str {
         &self.boot_id
+    }
+
+    /// Like [`Self::begin`], for an operation that may need no entry.
+    pub fn begin_if(
+        &self,
+        journal: Journal,
+        op: JournalledOp,
+    ) -> Result<Option<(OpenJournalEntry, File)>, JournalWriteError> {
+        match journal {
+            Journal::Write => self.begin(op).map(Some).map_err(JournalWriteError),
+            Journal::Skip => Ok(None),
+        }
     }
 
     /// Writes the first line, and returns the file to which the child must write the second line.

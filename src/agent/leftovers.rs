@@ -29,6 +29,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many processes a message names.
 const MAX_NAMED_PROCESSES: usize = 5;
 
+/// Holds the ids and names of the processes.
+#[derive(Debug, thiserror::Error)]
+#[error("an earlier operation that was cut off has left processes that cannot be ended: {0}")]
+pub struct UnkillableProcesses(String);
+
+/// The interrupted operations of this boot, by instance.
 pub struct LeftoverProcesses {
     dir: PathBuf,
     boot_id: String,
@@ -64,9 +70,11 @@ impl LeftoverProcesses {
     pub fn record(&self, instance: &InstanceId, processes: &[ProcessInfo]) {
         let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
         let instance_processes = recorded.entry(instance.clone()).or_default();
-        instance_processes.extend(
-            processes.iter().copied().filter(|process| !instance_processes.contains(process)).collect::<Vec<_>>(),
-        );
+        for process in processes {
+            if !instance_processes.contains(process) {
+                instance_processes.push(*process);
+            }
+        }
         let record = LeftoverRecord {
             boot: self.boot_id.clone(),
             instance: instance.clone(),
@@ -87,7 +95,7 @@ impl LeftoverProcesses {
 
     /// Ends the processes that interrupted operations left behind for this instance. The error names the processes that
     /// still live.
-    pub async fn terminate(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Result<(), String> {
+    pub async fn terminate(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Result<(), UnkillableProcesses> {
         if !self.has_record(instance) {
             return Ok(());
         }
@@ -102,7 +110,9 @@ impl LeftoverProcesses {
                 if signal == Signal::SIGTERM {
                     tracing::warn!(%instance, processes = describe_processes(&survivors), "ending what an operation left behind");
                 }
-                survivors.iter().for_each(|process| process.kill(signal));
+                for survivor in &survivors {
+                    survivor.kill(signal);
+                }
                 // Wait for the end of these processes. The loop then searches again, because they may have forked in
                 // the meantime.
                 while tokio::time::Instant::now() < deadline && survivors.iter().any(|process| process.is_alive()) {
@@ -118,10 +128,7 @@ impl LeftoverProcesses {
             self.forget(instance);
             return Ok(());
         }
-        Err(format!(
-            "an earlier operation that was cut off has left processes that cannot be ended: {}",
-            describe_processes(&survivors)
-        ))
+        Err(UnkillableProcesses(describe_processes(&survivors)))
     }
 
     fn find_processes(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Vec<ProcessInfo> {
@@ -145,13 +152,9 @@ impl LeftoverProcesses {
     /// Processes that have the environment variables of this instance's agents.
     fn pids_by_environment(&self, instance: &InstanceId) -> Vec<i32> {
         let instance_variable = format!("HAFEN_INSTANCE={instance}");
-        let has_agent_environment = |pid: &i32| {
-            let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            let has_variable =
-                |variable: &str| environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes());
-            has_variable(&instance_variable) && has_variable(&self.socket_variable)
-        };
-        all_pids().into_iter().filter(has_agent_environment).collect()
+        let mut pids = all_pids();
+        pids.retain(|pid| has_variables(*pid, &[&instance_variable, &self.socket_variable]));
+        pids
     }
 
     fn forget(&self, instance: &InstanceId) {
@@ -181,17 +184,23 @@ pub fn descendants_of(roots: &[i32]) -> Vec<ProcessInfo> {
     descendants
 }
 
+/// Whether the environment of a process has all of these entries of the form `NAME=VALUE`.
+fn has_variables(pid: i32, variables: &[&str]) -> bool {
+    let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
+    variables.iter().all(|variable| environment.split(|byte| *byte == 0).any(|entry| entry == variable.as_bytes()))
+}
+
 fn all_pids() -> Vec<i32> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
 fn describe_processes(processes: &[ProcessInfo]) -> String {
-    let describe = |process: &ProcessInfo| {
+    let mut descriptions = Vec::new();
+    for process in processes.iter().take(MAX_NAMED_PROCESSES) {
         let name = fs::read_to_string(format!("/proc/{}/comm", process.pid)).unwrap_or_default();
-        format!("{} ({})", process.pid, name.trim())
-    };
-    let descriptions: Vec<String> = processes.iter().take(MAX_NAMED_PROCESSES).map(describe).collect();
+        descriptions.push(format!("{} ({})", process.pid, name.trim()));
+    }
     let omitted = processes.len().saturating_sub(MAX_NAMED_PROCESSES);
     if omitted == 0 { descriptions.join(", ") } else { format!("{} and {omitted} more", descriptions.join(", ")) }
 }
@@ -220,7 +229,7 @@ mod tests {
         let mut foreign = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", "/elsewhere")]);
         open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(recorded.id() as i32).unwrap()]);
         let reopened = open_leftovers(dir.path());
-        assert!(reopened.has_record(&db) && !reopened.has_record(&web), "a daemon that starts anew knows it, too");
+        assert!(reopened.has_record(&db) && !reopened.has_record(&web), "the next daemon knows it, too");
         reopened.terminate(&web, None).await.unwrap();
         reopened.terminate(&db, None).await.unwrap();
         assert!(recorded.wait().is_ok() && marked.wait().is_ok());

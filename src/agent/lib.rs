@@ -1,15 +1,16 @@
 //! Agents: run one action, return one outcome.
 //!
 //! Answers: what is the result of this start, stop, monitor, promotion or power cut, and has a process of an instance
-//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`Outcome`](hafen_model::Outcome) by [`AgentRunner::run`];
-//! [`FenceAgentRequest`] → [`FenceReport`] by [`AgentRunner::fence`]. When processes or units end by themselves, a [`ProcessDeath`]
-//! arrives on a channel.
+//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`AgentOutcome`](hafen_model::AgentOutcome) by
+//! [`AgentRunner::run`]; [`FenceAgentRequest`] → [`FenceReport`] by [`AgentRunner::fence`]. When processes or units end
+//! by themselves, a [`ProcessDeath`] arrives on a channel.
 //!
-//! Reading order: `process` (one child process: group, time-out, bounded output), `journal` (records running operations
-//! on disk), `leftovers` (ends what interrupted operations leave behind), `presence` (which agents have run on this
-//! node), `cgroup` and `watch` (detect the end of a service at once), `ocf` (environment of an agent), `systemd`,
-//! `fence` and `redfish`, `catalogue` (which agents are installed), `shim` (Pacemaker's tools as agents call them),
-//! `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD), `runner` (connects all of these).
+//! Reading order: `process` (one child process: group, time-out, bounded output), `command` (helper programs),
+//! `journal` (records running operations on disk), `leftovers` (ends what interrupted operations leave behind),
+//! `presence` (which agents have run on this node), `cgroup` and `death_watch` (detect the end of a service at once),
+//! `ocf` (environment of an agent), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim`
+//! (Pacemaker's tools as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD),
+//! `runner` (connects all of these).
 //!
 //! Invariants: every action except a monitor is recorded on disk before its program runs. A time-out ends the whole
 //! process group and gives [`ExecStatus::TimedOut`](hafen_model::ExecStatus), never a guess. No output contains a
@@ -20,6 +21,7 @@
 
 pub mod catalogue;
 mod cgroup;
+mod command;
 mod death_watch;
 pub mod fence;
 mod files;

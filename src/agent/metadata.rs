@@ -7,15 +7,24 @@ use hafen_model::{ActionMeta, AgentMetadata, ParameterKind, ParameterMeta};
 use roxmltree::{Document, Node, ParsingOptions};
 use std::time::Duration;
 
-/// Reads metadata. The error says what is wrong with the XML.
-pub fn parse(xml: &str) -> Result<AgentMetadata, String> {
+/// Why a text is not the metadata of an agent.
+#[derive(Debug, thiserror::Error)]
+pub enum MetadataError {
+    #[error(transparent)]
+    Xml(#[from] roxmltree::Error),
+    #[error("the root element is `{0}`, not `resource-agent`")]
+    WrongRoot(String),
+}
+
+/// Parses the output of an agent's action `meta-data`.
+pub fn parse(xml: &str) -> Result<AgentMetadata, MetadataError> {
     // Some agents print other text before their XML, and most declare a document type.
     let xml = xml.find("<?xml").or_else(|| xml.find("<resource-agent")).map_or(xml, |start| &xml[start..]);
     let options = ParsingOptions { allow_dtd: true, ..ParsingOptions::default() };
-    let document = Document::parse_with_options(xml, options).map_err(|error| error.to_string())?;
+    let document = Document::parse_with_options(xml, options)?;
     let root = document.root_element();
     if root.tag_name().name() != "resource-agent" {
-        return Err(format!("the root element is `{}`, not `resource-agent`", root.tag_name().name()));
+        return Err(MetadataError::WrongRoot(root.tag_name().name().to_owned()));
     }
     let mut metadata = AgentMetadata {
         name: attribute_or_empty(root, "name"),
@@ -30,9 +39,11 @@ pub fn parse(xml: &str) -> Result<AgentMetadata, String> {
         }
     }
     for action in root.descendants().filter(|node| node.has_tag_name("action")) {
-        let duration_attribute = |name| action.attribute(name).and_then(parse_duration);
         if let Some(name) = action.attribute("name") {
-            let meta = ActionMeta { timeout: duration_attribute("timeout"), interval: duration_attribute("interval") };
+            let meta = ActionMeta {
+                timeout: action.attribute("timeout").and_then(parse_duration),
+                interval: action.attribute("interval").and_then(parse_duration),
+            };
             // Keep the first monitor: it is the plain one. Later monitors have a role or a depth.
             metadata.actions.entry(name.to_owned()).or_insert(meta);
         }

@@ -1,6 +1,6 @@
 //! The environment and the argument of an OCF agent (OCF 1.1, "Resource Agent Actions" and "Parameter passing").
 //!
-//! A request and this node's folders → environment variables. Pure, except for [`inherited_variables`].
+//! A request and this node's directories → environment variables. Pure, except for [`inherited_variables`].
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
@@ -16,15 +16,15 @@ use zeroize::Zeroizing;
 
 /// From 3.10.0 on, agents set their promotion score with `crm_attribute --promotion`; below, with `crm_master`.
 const CRM_FEATURE_SET: &str = "3.16.2";
-/// The search path behind the folder of the shims. Agents expect root's search path.
+/// The search path behind the directory of the shims. Agents expect root's search path.
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// The folders and files of this node that an agent needs to know.
+/// The directories and files of this node that an agent needs to know.
 pub struct OcfContext<'a> {
     pub ocf_root: &'a Path,
     pub shim_dir: &'a Path,
     pub socket: &'a Path,
-    /// Folder for state that must not survive a boot (`HA_RSCTMP`).
+    /// Directory for state that must not survive a boot (`HA_RSCTMP`).
     pub scratch_dir: &'a Path,
     pub extra_env: &'a [(String, String)],
 }
@@ -216,17 +216,16 @@ fn join_names(names: impl Iterator<Item = String>) -> String {
 
 /// The values of parameters whose names suggest a secret.
 pub fn secret_values<'a>(params: impl IntoIterator<Item = (&'a String, &'a String)>) -> Vec<Zeroizing<String>> {
-    let looks_like_secret = |name: &str| {
-        let name = name.to_ascii_lowercase();
-        ["passw", "passwd", "secret", "token", "credential", "apikey", "api_key"]
-            .iter()
-            .any(|keyword| name.contains(keyword))
-    };
     params
         .into_iter()
         .filter(|(name, _)| looks_like_secret(name))
         .map(|(_, value)| Zeroizing::new(value.clone()))
         .collect()
+}
+
+fn looks_like_secret(name: &str) -> bool {
+    let name = name.to_ascii_lowercase();
+    ["passw", "secret", "token", "credential", "apikey", "api_key"].iter().any(|keyword| name.contains(keyword))
 }
 
 /// Replaces the secrets in a text, also the rest of a secret where the text was cut off at its beginning or end. Very
@@ -242,18 +241,21 @@ pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
 /// Covers a partial secret at either end of the text. Long output loses its beginning, and a killed program's output
 /// loses its end.
 fn redact_cut_ends(mut text: String, secret: &str) -> String {
-    let split_points = || secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
+    let split_points = secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
     let text_start = if text.starts_with(TRUNCATION_MARKER) { TRUNCATION_MARKER.len() } else { 0 };
     // Skip the replacement character that is left where the cut went through a character.
     let text_start = text_start + text[text_start..].len()
         - text[text_start..].trim_start_matches(char::REPLACEMENT_CHARACTER).len();
-    let leading_fragment = split_points()
+    let leading_fragment = split_points
+        .clone()
         .find(|index| secret.len() - index >= MIN_SECRET_LENGTH && text[text_start..].starts_with(&secret[*index..]));
-    if let Some(index) = leading_fragment.filter(|_| text_start > 0) {
+    if text_start > 0
+        && let Some(index) = leading_fragment
+    {
         text.replace_range(text_start..text_start + secret.len() - index, REDACTED);
     }
     let trailing_fragment =
-        split_points().rev().find(|index| *index >= MIN_SECRET_LENGTH && text.ends_with(&secret[..*index]));
+        split_points.rev().find(|index| *index >= MIN_SECRET_LENGTH && text.ends_with(&secret[..*index]));
     if let Some(index) = trailing_fragment {
         text.truncate(text.len() - index);
         text.push_str(REDACTED);

@@ -1,6 +1,6 @@
 //! Remembers whether an agent whose file is missing has ever run on this node.
 //!
-//! If an agent was never installed on a node, its service cannot run there. If the agent's folder is only unmounted for
+//! If an agent was never installed on a node, its service cannot run there. If the agent's directory is only unmounted for
 //! a moment, the service may well run. Both cases look the same: the file is missing. So this module records, for each
 //! boot, which agents have run.
 
@@ -57,9 +57,10 @@ impl AgentPresence {
 /// the probe's time-out.
 fn missing_agent_status(request: &AgentRequest, has_run: bool, missing_for: Duration) -> ExecStatus {
     let is_unclaimed_probe = request.kind == ActionKind::Probe && request.epoch.is_none();
-    match is_unclaimed_probe && (!has_run || missing_for >= request.timeout) {
-        true => ExecStatus::NotInstalled,
-        false => ExecStatus::NotRun,
+    if is_unclaimed_probe && (!has_run || missing_for >= request.timeout) {
+        ExecStatus::NotInstalled
+    } else {
+        ExecStatus::NotRun
     }
 }
 

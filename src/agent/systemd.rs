@@ -14,7 +14,7 @@
 
 use crate::death_watch::ProcessDeath;
 use futures_util::StreamExt;
-use hafen_model::compat::Advice;
+use hafen_model::compat::{Advice, THIS_NODE};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
 use std::collections::HashMap;
 use std::fs;
@@ -31,7 +31,7 @@ const MANAGER_INTERFACE: &str = "org.freedesktop.systemd1.Manager";
 const UNIT_INTERFACE: &str = "org.freedesktop.systemd1.Unit";
 const SERVICE_INTERFACE: &str = "org.freedesktop.systemd1.Service";
 const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
-/// systemd creates this folder if it runs as process 1 (sd_booted(3)).
+/// systemd creates this directory if it runs as process 1 (sd_booted(3)).
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 /// Drop-ins apply in the order of their names, and this one must come after `override.conf`.
 const DROP_IN_FILE: &str = "zz-hafen.conf";
@@ -54,35 +54,65 @@ pub struct Systemd {
     unit_dir: PathBuf,
 }
 
-/// Why a request to systemd failed.
-enum SystemdError {
-    /// systemd does not run here.
-    NotRunning(String),
-    /// The request did not reach systemd: nothing was begun, and the unit's state is unknown.
-    NotSent(String),
-    /// systemd got the request, and its result is unknown.
-    Failed(String),
+/// Why a request to systemd failed. A message includes its cause, because it is reported as one line.
+#[derive(Debug, thiserror::Error)]
+pub enum SystemdError {
+    #[error("systemd is not running on {}, so it can run no systemd unit", THIS_NODE)]
+    NotRunning,
+    #[error("failed to connect to the system bus: {0}")]
+    Connect(Box<zbus::Error>),
+    #[error("systemd did not answer: {0}")]
+    Call(Box<zbus::Error>),
+    #[error("systemd does not answer")]
+    TimedOut,
+    #[error(transparent)]
+    InvalidProperty(Box<dyn std::error::Error + Send + Sync>),
+    #[error("failed to write `{}`: {cause}", dir.display())]
+    WriteDropIn { dir: PathBuf, cause: io::Error },
+    #[error("the connection to systemd ended")]
+    Disconnected,
+    #[error("the connection to systemd ended; the job may still run")]
+    DisconnectedDuringJob,
+    /// The error happened after systemd may have accepted a job.
+    #[error(transparent)]
+    AfterSend(Box<SystemdError>),
 }
 
 impl SystemdError {
-    fn into_message(self) -> String {
-        match self {
-            Self::NotRunning(message) | Self::NotSent(message) | Self::Failed(message) => message,
-        }
+    fn after_send(self) -> Self {
+        Self::AfterSend(Box::new(self))
     }
 
-    /// Marks the error as one that happened after the request may have been accepted.
-    fn after_send(self) -> Self {
-        Self::Failed(self.into_message())
+    /// The status of an action that ended with this error.
+    fn status(&self) -> ExecStatus {
+        match self {
+            Self::NotRunning => ExecStatus::NotInstalled,
+            // Nothing was begun, and the unit's state is unknown.
+            Self::Connect(_) | Self::Call(_) | Self::InvalidProperty(_) | Self::WriteDropIn { .. } => {
+                ExecStatus::NotRun
+            }
+            // systemd may have got the request, and its result is unknown.
+            Self::TimedOut | Self::Disconnected | Self::DisconnectedDuringJob | Self::AfterSend(_) => {
+                ExecStatus::Failed
+            }
+        }
     }
 }
 
 impl From<zbus::Error> for SystemdError {
     fn from(error: zbus::Error) -> Self {
-        Self::NotSent(format!("systemd did not answer: {error}"))
+        Self::Call(Box::new(error))
     }
 }
 
+/// How a running unit is made to read its files again.
+#[derive(Debug, Clone, Copy)]
+pub enum ReloadMethod {
+    Reload,
+    Restart,
+}
+
+/// The status and the output of an action.
 type UnitActionResult = (ExecStatus, String);
 
 impl Systemd {
@@ -118,32 +148,37 @@ impl Systemd {
     }
 
     /// Makes a running unit read its files again, by a reload or by a restart.
-    pub async fn reload_or_restart(&self, unit: &str, use_reload: bool, timeout: Duration) -> UnitActionResult {
+    pub async fn reload_or_restart(&self, unit: &str, method: ReloadMethod, timeout: Duration) -> UnitActionResult {
         let unit = full_unit_name(unit);
         let work = async {
             let bus = self.bus().await?;
-            let (action, method) = if use_reload { ("reload", "ReloadUnit") } else { ("restart", "RestartUnit") };
+            let (action, method) = match method {
+                ReloadMethod::Reload => ("reload", "ReloadUnit"),
+                ReloadMethod::Restart => ("restart", "RestartUnit"),
+            };
             // Changes of roles must not count towards systemd's limit of starts.
             reset_failed(&bus, &unit).await;
             let result = self.run_job(&bus, method, &unit, "replace").await?;
-            let state = async { SystemdUnitState::read(&bus, &load_unit(&bus, &unit).await?).await };
-            Ok(state.await.map_err(SystemdError::after_send)?.result_after_job(action, &unit, &result))
+            let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::after_send)?;
+            Ok(state.result_after_job(action, &unit, &result))
         };
         self.run_with_timeout(&unit, timeout, work).await
     }
 
-    /// The id of the present run of a unit. None: it does not run.
-    pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, String> {
+    /// The `InvocationID` of a unit, which changes with every start. None: the unit does not run.
+    pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, SystemdError> {
         query_or_default(async {
-            let bus = self.bus().await?;
-            let state = SystemdUnitState::read(&bus, &load_unit(&bus, &full_unit_name(unit)).await?).await?;
-            Ok((!matches!(state.active_state.as_str(), "inactive" | "failed")).then_some(state.invocation_id))
+            let state = SystemdUnitState::load(&self.bus().await?, &full_unit_name(unit)).await?;
+            match state.active_state.as_str() {
+                "inactive" | "failed" => Ok(None),
+                _ => Ok(Some(state.invocation_id)),
+            }
         })
         .await
     }
 
     /// Makes systemd read the files of its units again.
-    pub async fn reload_units(&self) -> Result<(), String> {
+    pub async fn reload_units(&self) -> Result<(), SystemdError> {
         let _reload_guard = self.reload_lock.lock().await;
         query_or_default(self.daemon_reload()).await
     }
@@ -162,9 +197,7 @@ impl Systemd {
     ) -> UnitActionResult {
         match tokio::time::timeout(timeout, work).await {
             Ok(Ok(result)) => result,
-            Ok(Err(SystemdError::NotRunning(message))) => (ExecStatus::NotInstalled, message),
-            Ok(Err(SystemdError::NotSent(message))) => (ExecStatus::NotRun, message),
-            Ok(Err(SystemdError::Failed(message))) => (ExecStatus::Failed, message),
+            Ok(Err(error)) => (error.status(), error.to_string()),
             Err(_) => (ExecStatus::TimedOut, self.cancel_job(unit, timeout).await),
         }
     }
@@ -173,8 +206,8 @@ impl Systemd {
     pub async fn watch(&self, instance: InstanceId, unit: &str, deaths: mpsc::Sender<ProcessDeath>) {
         let unit = full_unit_name(unit);
         // An adopted unit may have been started without hafen's drop-in.
-        if let Err(why) = self.install_drop_in(&unit).await.map_err(SystemdError::into_message) {
-            tracing::warn!(%instance, unit, why, "the unit may restart by itself");
+        if let Err(error) = self.install_drop_in(&unit).await {
+            tracing::warn!(%instance, unit, why = error.to_string(), "the unit may restart by itself");
         }
         loop {
             match self.wait_until_inactive(&unit).await {
@@ -185,7 +218,7 @@ impl Systemd {
                     return;
                 }
                 Err(error) => {
-                    tracing::debug!(%instance, unit, why = error.into_message(), "lost the connection while watching a unit");
+                    tracing::debug!(%instance, unit, why = error.to_string(), "lost the connection while watching a unit");
                     tokio::time::sleep(RECONNECT_PAUSE).await;
                 }
             }
@@ -207,7 +240,7 @@ impl Systemd {
         };
         match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
             Ok(Ok(())) => {}
-            Ok(Err(error)) => tracing::warn!(unit, why = error.into_message(), "cannot wait for a job"),
+            Ok(Err(error)) => tracing::warn!(unit, why = error.to_string(), "cannot wait for a job"),
             Err(_) => tracing::warn!(unit, "a job of an earlier daemon has not ended"),
         }
     }
@@ -239,10 +272,8 @@ impl Systemd {
         }
         self.install_drop_in(unit).await?;
         let result = self.run_job(&bus, "StartUnit", unit, "replace").await?;
-        Ok(SystemdUnitState::read(&bus, &path)
-            .await
-            .map_err(SystemdError::after_send)?
-            .result_after_job("start", unit, &result))
+        let state = SystemdUnitState::read(&bus, &path).await.map_err(SystemdError::after_send)?;
+        Ok(state.result_after_job("start", unit, &result))
     }
 
     async fn stop(&self, unit: &str) -> Result<UnitActionResult, SystemdError> {
@@ -252,7 +283,7 @@ impl Systemd {
         if state.load_state == "not-found" && state.active_state == "inactive" {
             // OCF 1.1: stopping a unit that is not installed succeeds. If only the unit's file was removed, the unit
             // may still run.
-            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on this node")));
+            return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on {THIS_NODE}")));
         }
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
         // hafen waits for this stop. Without dependencies this stop runs first.
@@ -291,7 +322,7 @@ impl Systemd {
                     return Ok(result);
                 }
             }
-            Err(SystemdError::NotSent("the connection to systemd ended; the job may still run".into()))
+            Err(SystemdError::DisconnectedDuringJob)
         };
         job_result.await.map_err(SystemdError::after_send)
     }
@@ -300,9 +331,10 @@ impl Systemd {
     /// there.
     pub async fn cgroup_of(&self, unit: &str) -> Option<PathBuf> {
         let cgroup_path = String::try_from(self.service_property(&full_unit_name(unit), "ControlGroup").await?).ok()?;
-        super::cgroup::mount_point()
-            .filter(|_| !cgroup_path.is_empty())
-            .map(|root| root.join(cgroup_path.trim_start_matches('/')))
+        if cgroup_path.is_empty() {
+            return None;
+        }
+        Some(super::cgroup::mount_point()?.join(cgroup_path.trim_start_matches('/')))
     }
 
     /// How long systemd may take to stop a unit. Zero if it does not say.
@@ -352,7 +384,7 @@ impl Systemd {
                 _ => return Ok(state.to_string()),
             }
             if changes.next().await.is_none() {
-                return Err(SystemdError::Failed("the connection to systemd ended".into()));
+                return Err(SystemdError::Disconnected);
             }
         }
     }
@@ -363,7 +395,7 @@ impl Systemd {
         match write_drop_in(&dir, unit) {
             Ok(DropInWrite::Unchanged) => return Ok(()),
             Ok(DropInWrite::Changed) => {}
-            Err(error) => return Err(SystemdError::NotSent(format!("failed to write `{}`: {error}", dir.display()))),
+            Err(cause) => return Err(SystemdError::WriteDropIn { dir, cause }),
         }
         self.daemon_reload().await
     }
@@ -374,13 +406,9 @@ impl Systemd {
             return Ok(bus.clone());
         }
         if !self.unit_dir.is_dir() {
-            return Err(SystemdError::NotRunning(
-                "systemd is not running on this node, so it can run no systemd unit".into(),
-            ));
+            return Err(SystemdError::NotRunning);
         }
-        let bus = Connection::system()
-            .await
-            .map_err(|error| SystemdError::NotSent(format!("failed to connect to the system bus: {error}")))?;
+        let bus = Connection::system().await.map_err(|error| SystemdError::Connect(Box::new(error)))?;
         // Without this call systemd sends no signals about its units and jobs.
         bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "Subscribe", &()).await?;
         *cached = Some(bus.clone());
@@ -406,6 +434,10 @@ impl std::fmt::Display for SystemdUnitState {
 }
 
 impl SystemdUnitState {
+    async fn load(bus: &Connection, unit: &str) -> Result<Self, SystemdError> {
+        Self::read(bus, &load_unit(bus, unit).await?).await
+    }
+
     async fn read(bus: &Connection, path: &OwnedObjectPath) -> Result<Self, SystemdError> {
         let reply = bus
             .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "GetAll", &(UNIT_INTERFACE,))
@@ -437,8 +469,8 @@ impl SystemdUnitState {
     /// Why the cluster cannot run the unit on this node. None: it can.
     fn cannot_run_result(&self, unit: &str) -> Option<UnitActionResult> {
         let reason = match self.load_state.as_str() {
-            "not-found" => format!("unit {unit} is not on this node"),
-            "masked" => format!("unit {unit} is masked on this node"),
+            "not-found" => format!("unit {unit} is not on {THIS_NODE}"),
+            "masked" => format!("unit {unit} is masked on {THIS_NODE}"),
             _ => self.enabled_at_boot_warning(unit)?,
         };
         Some((ExecStatus::NotInstalled, reason))
@@ -449,10 +481,11 @@ impl SystemdUnitState {
         // The unit of an init script calls itself "generated", whether it is enabled or not.
         let is_enabled_init_script =
             self.unit_file_state == "generated" && self.wanted_by.iter().any(|target| target == "multi-user.target");
-        (is_enabled_init_script || matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime")).then(|| {
-            let problem = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
-            Advice { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string()
-        })
+        if !is_enabled_init_script && !matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime") {
+            return None;
+        }
+        let problem = format!("unit {unit} is enabled at boot, so systemd would start it beside the cluster");
+        Some(Advice { problem: &problem, command: Some(&format!("systemctl disable {unit}")) }.to_string())
     }
 
     /// The answer of a monitor or probe. None while the unit is starting or stopping.
@@ -473,10 +506,11 @@ impl SystemdUnitState {
 }
 
 /// Waits for an answer of systemd. Without systemd there are no units, and the answer is the default.
-async fn query_or_default<T: Default>(work: impl Future<Output = Result<T, SystemdError>>) -> Result<T, String> {
-    match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await.map_err(|_| "systemd does not answer")? {
-        Err(SystemdError::NotRunning(_)) => Ok(T::default()),
-        other => other.map_err(SystemdError::into_message),
+async fn query_or_default<T: Default>(work: impl Future<Output = Result<T, SystemdError>>) -> Result<T, SystemdError> {
+    match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
+        Ok(Err(SystemdError::NotRunning)) => Ok(T::default()),
+        Ok(result) => result,
+        Err(_) => Err(SystemdError::TimedOut),
     }
 }
 
@@ -513,7 +547,7 @@ async fn pending_job_id(bus: &Connection, path: &OwnedObjectPath) -> Result<u32,
         .await?;
     let value: OwnedVariant = reply.body().deserialize()?;
     let (job, _): (u32, OwnedObjectPath) =
-        value.try_into().map_err(|error| SystemdError::NotSent(format!("{error}")))?;
+        value.try_into().map_err(|error| SystemdError::InvalidProperty(Box::new(error)))?;
     Ok(job)
 }
 

@@ -1,9 +1,9 @@
-//! Reads and writes files in folders that other users may own.
+//! Reads and writes files in directories that other users may own.
 //!
-//! Folders are opened one by one, and a file is made, owned and renamed within its open folder. A link on the way is
-//! followed only where nobody but root can have put it. So nobody can steer a write to another place.
+//! Directories are opened one by one, and a file is made, owned and renamed within its open directory. A link on the way is
+//! followed only where nobody but root can have put it. So nobody can redirect a write to another path.
 
-use hafen_files::FileEntry;
+use hafen_files::{Durability, FileEntry};
 use nix::errno::Errno;
 use nix::fcntl::{AtFlags, OFlag, openat, readlinkat, renameat};
 use nix::libc;
@@ -23,26 +23,30 @@ const MAX_FILE_BYTES: u64 = 16 << 20;
 const MAX_SYMLINKS: u32 = 40;
 const NOFOLLOW_FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
 
-/// A name in an open folder.
+/// A name in an open directory.
 pub struct FileInDir {
     dir: File,
     name: OsString,
 }
 
-/// Opens a folder. `make`: create what is missing.
-pub fn open_dir(path: &Path, create_dirs: bool) -> io::Result<File> {
-    let reversed_components = |path: &Path| path.iter().rev().map(OsStr::to_owned).collect::<Vec<_>>();
-    let (mut current_dir, mut remaining_components, mut symlinks_followed) =
-        (File::open("/")?, reversed_components(path), 0);
+/// What happens if a directory on a path does not exist.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum MissingDirs {
+    Create,
+    Fail,
+}
+
+/// Opens a directory, and follows only the symbolic links that are in trusted directories.
+pub fn open_dir(path: &Path, missing_dirs: MissingDirs) -> io::Result<File> {
+    let mut current_dir = File::open("/")?;
+    let mut remaining_components = reversed_components(path);
+    let mut symlinks_followed = 0;
     while let Some(name) = remaining_components.pop() {
-        let open_child = || {
-            openat(&current_dir, name.as_os_str(), NOFOLLOW_FLAGS | OFlag::O_DIRECTORY, Mode::empty()).map(File::from)
-        };
-        match open_child() {
+        match open_child_dir(&current_dir, &name) {
             Ok(child_dir) => current_dir = child_dir,
-            Err(Errno::ENOENT) if create_dirs => {
+            Err(Errno::ENOENT) if missing_dirs == MissingDirs::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
-                current_dir = open_child()?;
+                current_dir = open_child_dir(&current_dir, &name)?;
                 // The daemon's umask would lock the service out.
                 if is_trusted_dir(&current_dir)? {
                     current_dir.set_permissions(Permissions::from_mode(0o755))?;
@@ -65,12 +69,21 @@ pub fn open_dir(path: &Path, create_dirs: bool) -> io::Result<File> {
     Ok(current_dir)
 }
 
+fn reversed_components(path: &Path) -> Vec<OsString> {
+    path.iter().rev().map(OsStr::to_owned).collect()
+}
+
+fn open_child_dir(parent: &File, name: &OsStr) -> nix::Result<File> {
+    openat(parent, name, NOFOLLOW_FLAGS | OFlag::O_DIRECTORY, Mode::empty()).map(File::from)
+}
+
+/// Whether only root or the daemon's user can write to a directory.
 fn is_trusted_dir(dir: &File) -> io::Result<bool> {
     let metadata = dir.metadata()?;
     Ok((metadata.uid() == 0 || metadata.uid() == Uid::effective().as_raw()) && metadata.mode() & 0o022 == 0)
 }
 
-/// None: something on the path is not there.
+/// Converts the error "not found" to `None`.
 pub fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
@@ -79,12 +92,12 @@ pub fn none_if_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
 }
 
 impl FileInDir {
-    pub fn open(path: &Path, create_dirs: bool) -> io::Result<Self> {
+    pub fn open(path: &Path, missing_dirs: MissingDirs) -> io::Result<Self> {
         let (parent, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-        Ok(Self { dir: open_dir(parent, create_dirs)?, name: name.to_owned() })
+        Ok(Self { dir: open_dir(parent, missing_dirs)?, name: name.to_owned() })
     }
 
-    /// Neither `*.conf` nor cron or logrotate take a file with this name.
+    /// The name of the staged file. It does not match `*.conf`, and cron and logrotate ignore it.
     fn staged_name(&self) -> OsString {
         [OsStr::new("."), &self.name, OsStr::new(".hafen~")].into_iter().collect()
     }
@@ -103,7 +116,8 @@ impl FileInDir {
         if mount_id(&file)? != mount_id(&self.dir)? {
             return Err(io::Error::other("it is a mount itself, as in a container, and cannot be replaced"));
         }
-        let (metadata, mut bytes) = (file.metadata()?, Vec::new());
+        let metadata = file.metadata()?;
+        let mut bytes = Vec::new();
         file.take(MAX_FILE_BYTES).read_to_end(&mut bytes)?;
         Ok(FileEntry {
             bytes,
@@ -114,13 +128,14 @@ impl FileInDir {
         })
     }
 
-    pub fn stage(&self, entry: &FileEntry, fsync: bool) -> io::Result<()> {
+    pub fn stage(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
         none_if_missing(self.discard_staged())?;
         let staged_name = self.staged_name();
         let name = staged_name.as_os_str();
         if entry.is_link {
             symlinkat(OsStr::from_bytes(&entry.bytes), &self.dir, name)?;
-            let (owner, group) = (Some(entry.owner.into()), Some(entry.group.into()));
+            let owner = Some(entry.owner.into());
+            let group = Some(entry.group.into());
             return Ok(fchownat(&self.dir, name, owner, group, AtFlags::AT_SYMLINK_NOFOLLOW)?);
         }
         let flags = NOFOLLOW_FLAGS | OFlag::O_WRONLY | OFlag::O_CREAT | OFlag::O_EXCL;
@@ -128,17 +143,18 @@ impl FileInDir {
         file.write_all(&entry.bytes)?;
         fchown(&file, Some(entry.owner), Some(entry.group))?;
         file.set_permissions(Permissions::from_mode(entry.mode))?;
-        if fsync { file.sync_all() } else { Ok(()) }
+        sync(&file, durability)
     }
 
-    pub fn rename_staged(&self, fsync: bool) -> io::Result<()> {
+    pub fn rename_staged(&self, durability: Durability) -> io::Result<()> {
         renameat(&self.dir, self.staged_name().as_os_str(), &self.dir, self.name.as_os_str())?;
-        if fsync { self.dir.sync_all() } else { Ok(()) }
+        sync(&self.dir, durability)
     }
 
-    /// Replaces the file whole or not at all.
-    pub fn write(&self, entry: &FileEntry, fsync: bool) -> io::Result<()> {
-        self.stage(entry, fsync).and_then(|()| self.rename_staged(fsync))
+    /// Replaces the file atomically.
+    pub fn write(&self, entry: &FileEntry, durability: Durability) -> io::Result<()> {
+        self.stage(entry, durability)?;
+        self.rename_staged(durability)
     }
 
     pub fn discard_staged(&self) -> io::Result<()> {
@@ -160,6 +176,14 @@ impl FileInDir {
     }
 }
 
+fn sync(file: &File, durability: Durability) -> io::Result<()> {
+    match durability {
+        Durability::Synced => file.sync_all(),
+        Durability::Unsynced => Ok(()),
+    }
+}
+
+/// Identifies the mount that an open file is on.
 fn mount_id(file: &File) -> io::Result<Option<String>> {
     let fdinfo =
         std::fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).map_err(io::Error::other)?;
@@ -180,7 +204,7 @@ mod tests {
         fs::create_dir(&victim).unwrap();
         fs::write(victim.join("a"), "precious").unwrap();
         let path = shared.join("conf/a");
-        let file = FileInDir::open(&path, true).unwrap();
+        let file = FileInDir::open(&path, MissingDirs::Create).unwrap();
         fs::set_permissions(&shared, Permissions::from_mode(0o777)).unwrap();
 
         symlink(victim.join("a"), &path).unwrap();
@@ -188,14 +212,14 @@ mod tests {
         assert!(file.read().unwrap().is_link);
         fs::rename(shared.join("conf"), shared.join("moved")).unwrap();
         symlink(&victim, shared.join("conf")).unwrap();
-        file.write(&private_file(b"new".to_vec()), true).unwrap();
+        file.write(&private_file(b"new".to_vec()), Durability::Synced).unwrap();
         assert_eq!(fs::read_to_string(shared.join("moved/a")).unwrap(), "new");
         assert_eq!(fs::read_to_string(victim.join("a")).unwrap(), "precious");
 
-        assert!(FileInDir::open(&path, true).err().unwrap().to_string().contains("others may write"));
+        assert!(FileInDir::open(&path, MissingDirs::Create).err().unwrap().to_string().contains("others may write"));
         fs::set_permissions(&shared, Permissions::from_mode(0o755)).unwrap();
         assert_eq!(
-            FileInDir::open(&path, false).unwrap().read().unwrap().bytes,
+            FileInDir::open(&path, MissingDirs::Fail).unwrap().read().unwrap().bytes,
             b"precious",
             "a link such as /var/run"
         );

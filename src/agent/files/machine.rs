@@ -1,27 +1,29 @@
 //! This node as a [`FileHost`]. Every step blocks, so it runs on a thread of its own.
 
-use super::disk::{self, FileInDir, none_if_missing};
+use super::disk::{self, FileInDir, MissingDirs, none_if_missing};
 use super::{FileSetStore, namespace};
-use crate::journal::{JournalledOp, OperationJournal};
-use crate::ocf::SEARCH_PATH;
-use crate::process::{self, OutputCapture, Program};
+use crate::command::{self, CommandFailure, block_on};
+use crate::journal::{JournalWriteError, JournalledOp, OperationJournal};
+use crate::process::Program;
 use crate::secrets;
 use crate::systemd::Systemd;
-use hafen_files::{FileEntry, FileHost, FileLedger, FileSetRecords, InstallProgress, PathChanges};
+use hafen_files::{
+    Durability, FileEntry, FileError, FileHost, FileLedger, FileOwner, FileResult, FileSetRecords, InstallProgress,
+    PathChanges,
+};
 use hafen_model::{ExecStatus, FileSetId, SecretRefs};
 use nix::unistd::{Gid, Group, Uid, User};
 use std::collections::BTreeMap;
+use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A push waits for the checks.
+/// The time-out of a check command. It is short, because a push waits for the checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// For the `onChange` of a Files document: as long as the operations of a resource by default.
 const ON_CHANGE_TIMEOUT: Duration = hafen_model::OperationSettings::DEFAULT_TIMEOUT;
-/// How many of the last lines of a command are told. Programs name the mistake first, and then say that they failed.
-const MAX_ERROR_LINES: usize = 3;
 
 #[derive(Clone)]
 pub struct LocalMachine {
@@ -31,89 +33,73 @@ pub struct LocalMachine {
     pub key_file: PathBuf,
 }
 
-/// A command of a manifest, ready to run.
-pub fn program_from_command(command: &[String], timeout: Duration) -> Program {
-    let env = [("PATH", SEARCH_PATH), ("LC_ALL", "C.UTF-8"), ("HOME", "/root")];
-    Program {
-        path: command.first().cloned().unwrap_or_default().into(),
-        args: command.iter().skip(1).cloned().collect(),
-        env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-        stdin: None,
-        timeout,
-        capture: OutputCapture::StdoutAndStderr,
-        cgroup: None,
-        journal_file: None,
-        mount_namespace: None,
+/// Why a step on this node failed. A message includes its cause, because it is stored as one line.
+#[derive(Debug, thiserror::Error)]
+enum MachineError {
+    #[error("{path}: {cause}")]
+    Io { path: String, cause: io::Error },
+    #[error("{path}: somebody removed the new file")]
+    StagedFileRemoved { path: String },
+    #[error("failed to write to hafen's data folder: {0}")]
+    SaveLedger(io::Error),
+    #[error("failed to note their progress: {0}")]
+    SaveProgress(io::Error),
+    #[error("failed to keep the edit of {path}: {cause}")]
+    BackUp { path: String, cause: io::Error },
+    #[error("failed to look up the {kind} `{name}`: {cause}")]
+    LookUpAccount { kind: AccountKind, name: String, cause: nix::Error },
+    #[error("there is no {kind} `{name}`")]
+    UnknownAccount { kind: AccountKind, name: String },
+    #[error("it needs a mount namespace of its own: {0}")]
+    CreateNamespace(io::Error),
+}
+
+impl From<MachineError> for FileError {
+    fn from(error: MachineError) -> Self {
+        Self::host(error)
     }
 }
 
-/// Why a program failed, in one line.
-pub fn failure_message(status: ExecStatus, output: &str) -> String {
-    let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    match status {
-        ExecStatus::TimedOut => "it did not end in time".to_owned(),
-        ExecStatus::Exited(code) if lines.is_empty() => format!("it exited with {code}"),
-        _ => lines[lines.len().saturating_sub(MAX_ERROR_LINES)..].join("; "),
+#[derive(Debug, Clone, Copy)]
+enum AccountKind {
+    User,
+    Group,
+}
+
+impl std::fmt::Display for AccountKind {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Self::User => "user",
+            Self::Group => "group",
+        })
     }
 }
 
-/// Waits for work on the daemon's runtime.
-pub fn block_on<T: Send + 'static>(
-    future: impl Future<Output = Result<T, String>> + Send + 'static,
-) -> Result<T, String> {
-    let runtime = tokio::runtime::Handle::current();
-    match runtime.block_on(runtime.spawn(future)) {
-        Ok(result) => result,
-        // The daemon ends. An error would be stored as a failure of the files.
-        Err(error) => std::panic::resume_unwind(Box::new(error)),
+impl LocalMachine {
+    /// Creates a mount namespace in which these changes are visible.
+    fn create_namespace(&self, changes: &PathChanges) -> io::Result<File> {
+        namespace::create_namespace(changes, &self.store.scratch_dir()?)
     }
-}
-
-fn run_blocking(program: Program) -> Result<(), String> {
-    block_on(async {
-        let finished = process::run(program).await;
-        finished.survivors.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
-        if finished.status == ExecStatus::Exited(0) {
-            Ok(())
-        } else {
-            Err(failure_message(finished.status, &finished.output))
-        }
-    })
-}
-
-/// None: the file or its folder is not there.
-fn with_file<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> Result<Option<T>, String> {
-    none_if_missing(FileInDir::open(Path::new(path), false).and_then(|file| operation(&file)))
-        .map_err(|error| format!("{path}: {error}"))
-}
-
-fn resolve_id(kind: &str, name: &str, lookup: impl FnOnce(&str) -> nix::Result<Option<u32>>) -> Result<u32, String> {
-    name.parse().or_else(|_| {
-        let id = lookup(name).map_err(|error| format!("failed to look up the {kind} `{name}`: {error}"))?;
-        id.ok_or_else(|| format!("there is no {kind} `{name}`"))
-    })
 }
 
 impl FileHost for LocalMachine {
-    fn records(&self, file_set: &FileSetId) -> Result<FileSetRecords, String> {
-        self.store.records(file_set)
+    fn records(&self, file_set: &FileSetId) -> FileResult<FileSetRecords> {
+        self.store.records(file_set).map_err(FileError::host)
     }
 
     fn other_ledgers(&self, file_set: &FileSetId) -> Vec<Arc<FileLedger>> {
         self.store.other_ledgers(file_set)
     }
 
-    fn save_ledger(&mut self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> Result<(), String> {
-        self.store
-            .save_ledger(file_set, ledger)
-            .map_err(|error| format!("failed to write to hafen's data folder: {error}"))
+    fn save_ledger(&mut self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult {
+        Ok(self.store.save_ledger(file_set, ledger).map_err(MachineError::SaveLedger)?)
     }
 
-    fn save_progress(&mut self, file_set: &FileSetId, progress: &InstallProgress) -> Result<(), String> {
-        self.store.save_progress(file_set, progress).map_err(|error| format!("failed to note their progress: {error}"))
+    fn save_progress(&mut self, file_set: &FileSetId, progress: &InstallProgress) -> FileResult {
+        Ok(self.store.save_progress(file_set, progress).map_err(MachineError::SaveProgress)?)
     }
 
-    fn read_entry(&self, path: &str) -> Result<Option<FileEntry>, String> {
+    fn read_entry(&self, path: &str) -> FileResult<Option<FileEntry>> {
         with_file(path, FileInDir::read)
     }
 
@@ -125,95 +111,129 @@ impl FileHost for LocalMachine {
         }
     }
 
-    fn has_dir(&self, path: &str) -> Result<bool, String> {
-        none_if_missing(disk::open_dir(Path::new(path), false))
-            .map(|dir| dir.is_some())
-            .map_err(|error| format!("{path}: {error}"))
+    fn has_dir(&self, path: &str) -> FileResult<bool> {
+        let dir = with_path_context(path, none_if_missing(disk::open_dir(Path::new(path), MissingDirs::Fail)))?;
+        Ok(dir.is_some())
     }
 
-    fn stage(&mut self, path: &str, entry: &FileEntry, fsync: bool) -> Result<(), String> {
-        FileInDir::open(Path::new(path), true)
-            .and_then(|file| file.stage(entry, fsync))
-            .map_err(|error| format!("{path}: {error}"))
+    fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult {
+        let file = with_path_context(path, FileInDir::open(Path::new(path), MissingDirs::Create))?;
+        with_path_context(path, file.stage(entry, durability))
     }
 
-    fn commit_staged(&mut self, path: &str, fsync: bool) -> Result<(), String> {
-        with_file(path, |file| file.rename_staged(fsync))?
-            .ok_or_else(|| format!("{path}: somebody removed the new file"))?;
-        // A new file has the SELinux label of its folder, which may not be its own.
+    fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult {
+        if with_file(path, |file| file.rename_staged(durability))?.is_none() {
+            return Err(MachineError::StagedFileRemoved { path: path.to_owned() }.into());
+        }
+        // A new file inherits the SELinux label of its directory, but the policy may require another one.
         if Path::new("/sys/fs/selinux/enforce").exists()
-            && let Err(why) =
-                run_blocking(program_from_command(&["restorecon".to_owned(), path.to_owned()], CHECK_TIMEOUT))
+            && let Err(error) = run_blocking(command::program(&["restorecon", path], CHECK_TIMEOUT))
         {
-            tracing::warn!(path, why, "the file keeps the SELinux label of its folder");
+            tracing::warn!(path, why = error.to_string(), "the file keeps the SELinux label of its folder");
         }
         Ok(())
     }
 
-    fn discard_staged(&mut self, path: &str) -> Result<(), String> {
+    fn discard_staged(&mut self, path: &str) -> FileResult {
         with_file(path, FileInDir::discard_staged).map(drop)
     }
 
-    fn remove(&mut self, path: &str) -> Result<(), String> {
+    fn remove(&mut self, path: &str) -> FileResult {
         with_file(path, FileInDir::remove).map(drop)
     }
 
-    fn remove_empty_dir(&mut self, path: &str) -> Result<(), String> {
+    fn remove_empty_dir(&mut self, path: &str) -> FileResult {
         with_file(path, FileInDir::remove_dir_if_empty).map(drop)
     }
 
-    fn back_up(&mut self, path: &str, entry: &FileEntry) -> Result<String, String> {
+    fn back_up(&mut self, path: &str, entry: &FileEntry) -> FileResult<String> {
         let backup_path = self
             .store
             .back_up_edit(path, entry)
-            .map_err(|error| format!("failed to keep the edit of {path}: {error}"))?;
+            .map_err(|cause| MachineError::BackUp { path: path.to_owned(), cause })?;
         Ok(backup_path.display().to_string())
     }
 
-    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> Result<(u32, u32), String> {
-        let resolve_user = |name| {
-            resolve_id("user", name, |name| Ok(User::from_name(name)?.map(|resolve_user| resolve_user.uid.as_raw())))
+    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<FileOwner> {
+        let user = match owner {
+            Some(name) => resolve_account(AccountKind::User, name)?,
+            None => Uid::effective().as_raw(),
         };
-        let resolve_group =
-            |name| resolve_id("group", name, |name| Ok(Group::from_name(name)?.map(|group| group.gid.as_raw())));
-        Ok((
-            owner.map_or(Ok(Uid::effective().as_raw()), resolve_user)?,
-            group.map_or(Ok(Gid::effective().as_raw()), resolve_group)?,
-        ))
+        let group = match group {
+            Some(name) => resolve_account(AccountKind::Group, name)?,
+            None => Gid::effective().as_raw(),
+        };
+        Ok(FileOwner { user, group })
     }
 
-    fn decrypt_secrets(&self, secrets: &SecretRefs) -> Result<BTreeMap<String, String>, String> {
-        Ok(secrets::decrypt_all(secrets, &self.key_file)?
-            .into_iter()
-            .map(|(name, text)| (name, text.to_string()))
-            .collect())
+    fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>> {
+        let decrypted = secrets::decrypt_all(secrets, &self.key_file).map_err(FileError::host)?;
+        Ok(decrypted.into_iter().map(|(name, text)| (name, text.to_string())).collect())
     }
 
-    fn run_check(&mut self, command: &[String], changes: &PathChanges) -> Result<(), String> {
-        let namespace =
-            (!changes.is_empty()).then(|| namespace::create_namespace(changes, &self.store.scratch_dir()?)).transpose();
-        let namespace = namespace.map_err(|error| format!("it needs a mount namespace of its own: {error}"))?;
-        run_blocking(Program { mount_namespace: namespace, ..program_from_command(command, CHECK_TIMEOUT) })
+    fn run_check(&mut self, command: &[String], changes: &PathChanges) -> FileResult {
+        let mut program = command::program(command, CHECK_TIMEOUT);
+        if !changes.is_empty() {
+            program.mount_namespace = Some(self.create_namespace(changes).map_err(MachineError::CreateNamespace)?);
+        }
+        run_blocking(program)
     }
 
-    fn run_on_change(&mut self, file_set: &FileSetId, command: &[String]) -> Result<(), String> {
-        let begin_result = self.journal.begin(JournalledOp::Reaction { set: file_set.clone() });
-        let (entry, journal_file) = begin_result.map_err(|error| format!("failed to write the journal: {error}"))?;
-        let result = run_blocking(Program {
-            journal_file: Some(journal_file),
-            ..program_from_command(command, ON_CHANGE_TIMEOUT)
-        });
+    fn run_on_change(&mut self, file_set: &FileSetId, command: &[String]) -> FileResult {
+        let op = JournalledOp::Reaction { set: file_set.clone() };
+        let (entry, journal_file) =
+            self.journal.begin(op).map_err(|cause| FileError::host(JournalWriteError(cause)))?;
+        let result =
+            run_blocking(Program { journal_file: Some(journal_file), ..command::program(command, ON_CHANGE_TIMEOUT) });
         entry.finish();
         result
     }
 
-    fn reload_units(&mut self) -> Result<(), String> {
+    fn reload_units(&mut self) -> FileResult {
         let systemd = Arc::clone(&self.systemd);
-        block_on(async move { systemd.reload_units().await })
+        block_on(async move { systemd.reload_units().await }).map_err(FileError::host)
     }
 
-    fn unit_invocation_id(&self, unit: &str) -> Result<Option<String>, String> {
-        let (systemd, unit) = (Arc::clone(&self.systemd), unit.to_owned());
-        block_on(async move { systemd.invocation_id(&unit).await })
+    fn unit_invocation_id(&self, unit: &str) -> FileResult<Option<String>> {
+        let systemd = Arc::clone(&self.systemd);
+        let unit = unit.to_owned();
+        block_on(async move { systemd.invocation_id(&unit).await }).map_err(FileError::host)
     }
+}
+
+fn run_blocking(program: Program) -> FileResult {
+    let finished = block_on(command::run(program));
+    if finished.status != ExecStatus::Exited(0) {
+        return Err(FileError::host(CommandFailure::new(finished.status, &finished.output)));
+    }
+    Ok(())
+}
+
+/// Runs an operation on a file. None: the file or its directory does not exist.
+fn with_file<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> FileResult<Option<T>> {
+    let result = FileInDir::open(Path::new(path), MissingDirs::Fail).and_then(|file| operation(&file));
+    with_path_context(path, none_if_missing(result))
+}
+
+fn with_path_context<T>(path: &str, result: io::Result<T>) -> FileResult<T> {
+    result.map_err(|cause| MachineError::Io { path: path.to_owned(), cause }.into())
+}
+
+/// The id of a user or group, which is given by its name or as a number.
+fn resolve_account(kind: AccountKind, name: &str) -> Result<u32, MachineError> {
+    if let Ok(id) = name.parse() {
+        return Ok(id);
+    }
+    match look_up_account(kind, name) {
+        Ok(Some(id)) => Ok(id),
+        Ok(None) => Err(MachineError::UnknownAccount { kind, name: name.to_owned() }),
+        Err(cause) => Err(MachineError::LookUpAccount { kind, name: name.to_owned(), cause }),
+    }
+}
+
+fn look_up_account(kind: AccountKind, name: &str) -> nix::Result<Option<u32>> {
+    Ok(match kind {
+        AccountKind::User => User::from_name(name)?.map(|user| user.uid.as_raw()),
+        AccountKind::Group => Group::from_name(name)?.map(|group| group.gid.as_raw()),
+    })
 }

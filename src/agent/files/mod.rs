@@ -1,5 +1,5 @@
-//! The real machine behind `files`: `disk` writes files, `view` shows them to a check alone, `store` keeps the records,
-//! and `machine` connects these.
+//! Implements [`hafen_files::FileHost`] for this node: `disk` writes files, `namespace` shows new files to a check
+//! command only, `store` keeps the records, and `machine` connects these.
 
 mod disk;
 mod machine;
@@ -7,6 +7,6 @@ mod namespace;
 mod store;
 
 pub(super) use disk::none_if_missing;
-pub(super) use machine::{LocalMachine, block_on, failure_message, program_from_command};
+pub(super) use machine::LocalMachine;
 pub(super) use store::FileSetStore;
 pub use store::STORE_DIRECTORY;

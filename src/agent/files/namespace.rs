@@ -1,10 +1,10 @@
-//! A mount namespace in which new files lie in place already, while the machine keeps the old ones.
+//! A mount namespace in which new files are already installed, while all other processes still see the old ones.
 //!
-//! Each folder with a change is covered by a tmpfs. That holds the new files, and a bind mount of everything else. So
+//! Each directory with a change is covered by a tmpfs. That holds the new files, and a bind mount of everything else. So
 //! names, includes and mounts below are right, and no overlay file system is needed.
 
-use super::disk::{FileInDir, none_if_missing};
-use hafen_files::{FileEntry, PathChanges};
+use super::disk::{FileInDir, MissingDirs, none_if_missing};
+use hafen_files::{Durability, FileEntry, PathChanges};
 use nix::mount::{MsFlags, mount};
 use nix::sched::{CloneFlags, unshare};
 use std::collections::BTreeMap;
@@ -13,9 +13,12 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
-/// Makes the namespace. It lasts while the file is open, or a process is in it. `scratch`: an empty folder.
+/// The changes below one directory, by relative path. None: the path is removed.
+type DirChanges<'a> = BTreeMap<&'a Path, Option<&'a FileEntry>>;
+
+/// Creates the namespace. It lasts while the returned file is open or a process is in it. `scratch_dir` must be empty.
 pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result<File> {
-    let mut changes_by_dir: BTreeMap<PathBuf, BTreeMap<&Path, Option<&FileEntry>>> = BTreeMap::new();
+    let mut changes_by_dir: BTreeMap<PathBuf, DirChanges<'_>> = BTreeMap::new();
     for (path, entry) in changes {
         let path = Path::new(path);
         let dir = path.ancestors().skip(1).find(|ancestor| ancestor.is_dir()).ok_or(io::ErrorKind::NotFound)?;
@@ -23,45 +26,60 @@ pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result
         changes_by_dir.entry(fs::canonicalize(dir)?).or_default().insert(relative_path, entry.as_ref());
     }
     // Only this thread enters the namespace, and then it ends.
-    let build_namespace = || {
-        unshare(CloneFlags::CLONE_NEWNS)?;
-        mount_with_flags(None, Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
-        changes_by_dir.iter().rev().try_for_each(|(dir, changes)| overlay_dir(dir, changes, scratch_dir))?;
-        File::open("/proc/thread-self/ns/mnt")
-    };
     std::thread::scope(|scope| {
-        std::thread::Builder::new()
-            .spawn_scoped(scope, build_namespace)?
-            .join()
-            .unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
+        let thread =
+            std::thread::Builder::new().spawn_scoped(scope, || enter_new_namespace(&changes_by_dir, scratch_dir))?;
+        thread.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into()))
     })
 }
 
-fn overlay_dir(dir: &Path, changes: &BTreeMap<&Path, Option<&FileEntry>>, scratch_dir: &Path) -> io::Result<()> {
+/// Moves the calling thread to a new namespace with these changes, and opens that namespace.
+fn enter_new_namespace(changes_by_dir: &BTreeMap<PathBuf, DirChanges<'_>>, scratch_dir: &Path) -> io::Result<File> {
+    unshare(CloneFlags::CLONE_NEWNS)?;
+    mount_with_flags(None, Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
+    // In reverse order, a directory comes before its parent.
+    for (dir, changes) in changes_by_dir.iter().rev() {
+        overlay_dir(dir, changes, scratch_dir)?;
+    }
+    File::open("/proc/thread-self/ns/mnt")
+}
+
+/// Covers a directory with a tmpfs that has the changed files and all of its other entries.
+fn overlay_dir(dir: &Path, changes: &DirChanges<'_>, scratch_dir: &Path) -> io::Result<()> {
     mount(Some("view"), scratch_dir, Some("tmpfs"), MsFlags::empty(), Some("mode=700"))?;
-    // First the new files: once anything is bound, a write could reach the machine.
-    for (relative_path, entry) in changes.iter().filter_map(|(relative_path, entry)| Some((relative_path, (*entry)?))) {
-        FileInDir::open(&scratch_dir.join(relative_path), true)?.write(entry, false)?;
+    // The new files come first, because a write could reach the real file system once anything is bind-mounted.
+    for (relative_path, entry) in changes {
+        if let Some(entry) = entry {
+            FileInDir::open(&scratch_dir.join(relative_path), MissingDirs::Create)?
+                .write(entry, Durability::Unsynced)?;
+        }
     }
     for dir_entry in fs::read_dir(dir)? {
         let dir_entry = dir_entry?;
-        let (name, kind) = (dir_entry.file_name(), dir_entry.file_type()?);
-        let (from, to) = (dir_entry.path(), scratch_dir.join(&name));
-        if changes.keys().any(|relative_path| relative_path.starts_with(&name)) {
-            continue;
+        let name = dir_entry.file_name();
+        let file_type = dir_entry.file_type()?;
+        if !changes.keys().any(|relative_path| relative_path.starts_with(&name)) {
+            // Another process may remove the entry in the meantime.
+            none_if_missing(mirror_entry(&dir_entry.path(), file_type, &scratch_dir.join(&name)))?;
         }
-        // A file may go away meanwhile.
-        none_if_missing(if kind.is_symlink() {
-            fs::read_link(&from).and_then(|target| symlink(target, &to))
-        } else {
-            let created = if kind.is_dir() { fs::create_dir(&to) } else { File::create_new(&to).map(drop) };
-            created.and_then(|()| mount_with_flags(Some(&from), &to, MsFlags::MS_BIND | MsFlags::MS_REC))
-        })?;
     }
     let metadata = fs::metadata(dir)?;
     chown(scratch_dir, Some(metadata.uid()), Some(metadata.gid()))?;
     fs::set_permissions(scratch_dir, metadata.permissions())?;
     mount_with_flags(Some(scratch_dir), dir, MsFlags::MS_MOVE)
+}
+
+/// Makes `from` visible at `to`: a symbolic link as a copy, anything else as a bind mount.
+fn mirror_entry(from: &Path, file_type: fs::FileType, to: &Path) -> io::Result<()> {
+    if file_type.is_symlink() {
+        return symlink(fs::read_link(from)?, to);
+    }
+    if file_type.is_dir() {
+        fs::create_dir(to)?;
+    } else {
+        File::create_new(to)?;
+    }
+    mount_with_flags(Some(from), to, MsFlags::MS_BIND | MsFlags::MS_REC)
 }
 
 fn mount_with_flags(from: Option<&Path>, to: &Path, flags: MsFlags) -> io::Result<()> {

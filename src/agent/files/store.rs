@@ -1,10 +1,10 @@
 //! The records of all sets on this node, in memory and on disk. They hold secrets, so only root reads them.
 //!
-//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` lies beside it, or for a service in `RUN_DIR/files`, which a
+//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which a
 //! boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
 
-use super::disk::{FileInDir, none_if_missing};
-use hafen_files::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
+use super::disk::{FileInDir, MissingDirs, none_if_missing};
+use hafen_files::{Durability, FileEntry, FileLedger, FileSetRecords, InstallProgress};
 use hafen_model::{Digest, FileSetId};
 use nix::unistd::{Gid, Uid};
 use std::collections::BTreeMap;
@@ -23,6 +23,13 @@ pub struct FileSetStore {
     cache: Mutex<BTreeMap<FileSetId, FileSetRecords>>,
 }
 
+#[derive(Debug, thiserror::Error)]
+#[error("failed to read `{}`: {cause}", path.display())]
+pub struct ReadRecordsError {
+    path: PathBuf,
+    cause: io::Error,
+}
+
 /// A file that only the daemon's user may read.
 pub(super) fn private_file(bytes: Vec<u8>) -> FileEntry {
     FileEntry { bytes, is_link: false, owner: Uid::effective().as_raw(), group: Gid::effective().as_raw(), mode: 0o600 }
@@ -39,26 +46,25 @@ impl FileSetStore {
 
     /// Reads the records of earlier daemons, and returns their sets.
     pub fn load(&self) -> Vec<FileSetId> {
-        let names = fs::read_dir(&self.persistent_dir)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .filter_map(|file| file.file_name().into_string().ok());
-        let file_sets: Vec<FileSetId> =
-            names.filter_map(|name| name.strip_suffix(".ledger")?.replacen('-', "/", 1).try_into().ok()).collect();
-        // The first job of a set reads its records again, and reports the error.
-        file_sets.iter().for_each(|file_set| _ = self.records(file_set));
+        let Ok(entries) = fs::read_dir(&self.persistent_dir) else { return Vec::new() };
+        let mut file_sets = Vec::new();
+        for entry in entries.flatten() {
+            if let Some(file_set) = entry.file_name().to_str().and_then(set_of_ledger_file) {
+                // The first job of the set reads the records again, and reports the error.
+                self.records(&file_set).ok();
+                file_sets.push(file_set);
+            }
+        }
         file_sets
     }
 
-    pub fn records(&self, file_set: &FileSetId) -> Result<FileSetRecords, String> {
+    pub fn records(&self, file_set: &FileSetId) -> Result<FileSetRecords, ReadRecordsError> {
         if let Some(records) = self.lock_cache().get(file_set) {
             return Ok(records.clone());
         }
-        let (ledger_path, progress_path) = self.ledger_and_progress_paths(file_set);
         let records = FileSetRecords {
-            ledger: read_json_or_default(&ledger_path)?,
-            progress: read_json_or_default(&progress_path)?,
+            ledger: read_json_or_default(self.ledger_path(file_set))?,
+            progress: read_json_or_default(self.progress_path(file_set))?,
         };
         Ok(self.lock_cache().entry(file_set.clone()).or_insert(records).clone())
     }
@@ -72,9 +78,9 @@ impl FileSetStore {
     }
 
     pub(super) fn save_ledger(&self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> io::Result<()> {
-        let (ledger_path, progress_path) = self.ledger_and_progress_paths(file_set);
+        let ledger_path = self.ledger_path(file_set);
         let Some(ledger) = ledger else {
-            none_if_missing(fs::remove_file(progress_path))?;
+            none_if_missing(fs::remove_file(self.progress_path(file_set)))?;
             none_if_missing(fs::remove_file(ledger_path))?;
             self.lock_cache().remove(file_set);
             return Ok(());
@@ -85,7 +91,7 @@ impl FileSetStore {
     }
 
     pub(super) fn save_progress(&self, file_set: &FileSetId, progress: &InstallProgress) -> io::Result<()> {
-        write_private(&self.ledger_and_progress_paths(file_set).1, serde_json::to_vec(progress)?)?;
+        write_private(&self.progress_path(file_set), serde_json::to_vec(progress)?)?;
         self.lock_cache().entry(file_set.clone()).or_default().progress = progress.clone();
         Ok(())
     }
@@ -93,19 +99,24 @@ impl FileSetStore {
     pub(super) fn back_up_edit(&self, path: &str, entry: &FileEntry) -> io::Result<PathBuf> {
         let name = format!("{}.{:.7}", path.rsplit('/').next().unwrap_or(path), Digest::of(&entry.bytes).short());
         let backup_path = self.persistent_dir.join("edits").join(name);
-        write_private(&backup_path, entry.bytes.clone()).map(|()| backup_path)
+        write_private(&backup_path, entry.bytes.clone())?;
+        Ok(backup_path)
     }
 
-    /// An empty folder.
+    /// An empty directory.
     pub(super) fn scratch_dir(&self) -> io::Result<PathBuf> {
         create_private_dir(&self.runtime_dir.join("view"))
     }
 
-    /// Of the ledger and the progress.
-    fn ledger_and_progress_paths(&self, file_set: &FileSetId) -> (PathBuf, PathBuf) {
-        let name = file_set.to_string().replace('/', "-");
-        let progress_dir = if file_set.resource().is_some() { &self.runtime_dir } else { &self.persistent_dir };
-        (self.persistent_dir.join(format!("{name}.ledger")), progress_dir.join(format!("{name}.progress")))
+    /// The ledger must survive a reboot.
+    fn ledger_path(&self, file_set: &FileSetId) -> PathBuf {
+        self.persistent_dir.join(file_name(file_set, "ledger"))
+    }
+
+    /// The progress of a service must not survive a reboot, because the service does not.
+    fn progress_path(&self, file_set: &FileSetId) -> PathBuf {
+        let dir = if file_set.resource().is_some() { &self.runtime_dir } else { &self.persistent_dir };
+        dir.join(file_name(file_set, "progress"))
     }
 
     fn lock_cache(&self) -> MutexGuard<'_, BTreeMap<FileSetId, FileSetRecords>> {
@@ -113,9 +124,21 @@ impl FileSetStore {
     }
 }
 
-fn read_json_or_default<T: serde::de::DeserializeOwned + Default>(path: &Path) -> Result<T, String> {
-    let parsed = none_if_missing(fs::read(path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)));
-    parsed.map(Option::unwrap_or_default).map_err(|error| format!("failed to read `{}`: {error}", path.display()))
+fn file_name(file_set: &FileSetId, extension: &str) -> String {
+    format!("{}.{extension}", file_set.to_string().replace('/', "-"))
+}
+
+/// The inverse of [`file_name`] for ledgers.
+fn set_of_ledger_file(name: &str) -> Option<FileSetId> {
+    name.strip_suffix(".ledger")?.replacen('-', "/", 1).try_into().ok()
+}
+
+fn read_json_or_default<T: serde::de::DeserializeOwned + Default>(path: PathBuf) -> Result<T, ReadRecordsError> {
+    let parsed = fs::read(&path).and_then(|bytes| Ok(serde_json::from_slice(&bytes)?));
+    match none_if_missing(parsed) {
+        Ok(value) => Ok(value.unwrap_or_default()),
+        Err(cause) => Err(ReadRecordsError { path, cause }),
+    }
 }
 
 fn create_private_dir(dir: &Path) -> io::Result<PathBuf> {
@@ -125,5 +148,6 @@ fn create_private_dir(dir: &Path) -> io::Result<PathBuf> {
 
 fn write_private(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
     let (dir, name) = path.parent().zip(path.file_name()).ok_or(io::ErrorKind::InvalidInput)?;
-    FileInDir::open(&create_private_dir(dir)?.join(name), false)?.write(&private_file(bytes), true)
+    FileInDir::open(&create_private_dir(dir)?.join(name), MissingDirs::Fail)?
+        .write(&private_file(bytes), Durability::Synced)
 }

@@ -1,16 +1,19 @@
-//! What DRBD is told and asked. Each pair is a resource in a file of its own, because one bad file in `/etc/drbd.d`
+//! Runs DRBD's tools. Each replicated disk is a resource in a file of its own, because one bad file in `/etc/drbd.d`
 //! stops `drbdadm` for all resources of a host.
 
-use super::{LocalHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes, with_path_context};
-use hafen_guest::{DrbdDiskState, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestResult, GuestVolume};
-use hafen_model::spec::guest::DiskLocation;
-use std::net::{IpAddr, SocketAddr};
+use super::{
+    HostError, HostResult, LocalHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes,
+    with_path_context,
+};
+use hafen_guest::{DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestVolume};
+use hafen_model::spec::guest::{DiskLocation, SizeMib};
+use std::net::SocketAddr;
 use std::path::Path;
 
 /// The name of DRBD's `fence-peer` handler among the shims.
 pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
-/// What the shim exits with. These are no codes of hafen's own errors, after which the handler asks again.
+/// The exit code of the shim. It differs from the codes of hafen's own errors, after which the handler asks again.
 pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
     match verdict {
         FencePeerVerdict::ResumeWrites => 40,
@@ -19,10 +22,11 @@ pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
     }
 }
 
-/// For DRBD, 4 means that the peer's copy is outdated. Any code that it does not know lets the writes wait on.
+/// The script of DRBD's `fence-peer` handler. For DRBD, exit code 4 means that the peer's replica is outdated. After a
+/// code that it does not know, writes stay blocked.
 pub fn fence_peer_script(binary: &str) -> String {
-    let (proceed_code, refuse_code) =
-        (fence_peer_exit_code(FencePeerVerdict::ResumeWrites), fence_peer_exit_code(FencePeerVerdict::Refuse));
+    let proceed_code = fence_peer_exit_code(FencePeerVerdict::ResumeWrites);
+    let refuse_code = fence_peer_exit_code(FencePeerVerdict::Refuse);
     format!(
         "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
          case $? in {proceed_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
@@ -33,73 +37,81 @@ fn resource_name(volume: &GuestVolume) -> String {
     format!("hafen-{}", volume.id)
 }
 
-pub fn query_replica(volume: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
+/// The status of this host's replica. None: it is not up.
+pub fn query_replica(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>> {
     if !Path::new("/proc/drbd").exists() {
         return Ok(None);
     }
     let name = resource_name(volume);
-    let Some(replica) = parse_events(&query(&["drbdsetup", "events2", "--now", "all"])?, &name) else {
-        return Ok(None);
-    };
-    let allows_two_primaries = |line: &str| line.split_whitespace().eq(["allow-two-primaries", "yes;"]);
-    Ok(Some(DrbdStatus {
-        allows_two_primaries: query(&["drbdsetup", "show", &name])?.lines().any(allows_two_primaries),
-        ..replica
-    }))
+    let events = query(&["drbdsetup", "events2", "--now", "all"])?;
+    let Some(mut status) = (ResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
+    let config = query(&["drbdsetup", "show", &name])?;
+    status.allows_two_primaries =
+        config.lines().any(|line| line.split_whitespace().eq(["allow-two-primaries", "yes;"]));
+    Ok(Some(status))
 }
 
-fn parse_events(events: &str, name: &str) -> Option<DrbdStatus> {
-    let field_value = |object: &str, key: &str| {
-        let line = events.lines().find_map(|line| line.strip_prefix(&format!("exists {object} name:{name} ")))?;
+/// The output of `drbdsetup events2`, which has lines such as `exists device name:RESOURCE disk:UpToDate`.
+struct ResourceEvents<'a> {
+    text: &'a str,
+    resource: &'a str,
+}
+
+impl ResourceEvents<'_> {
+    /// The status, except for `allows_two_primaries`, which the events do not have.
+    fn status(&self) -> Option<DrbdStatus> {
+        let connection = self.field("connection", "connection");
+        let peer_disk = self.field("peer-device", "peer-disk");
+        let peer = if connection == Some("Connected") && peer_disk != Some("DUnknown") {
+            let is_primary = self.field("connection", "role") == Some("Primary");
+            Some(DrbdPeer { is_primary, disk_state: parse_disk_state(peer_disk) })
+        } else {
+            None
+        };
+        Some(DrbdStatus {
+            is_primary: self.field("resource", "role")? == "Primary",
+            disk_state: parse_disk_state(self.field("device", "disk")),
+            peer,
+            is_standalone: connection.is_none_or(|connection| connection == "StandAlone"),
+            is_suspended: self.field("resource", "suspended").is_some_and(|state| state != "no"),
+            allows_two_primaries: false,
+        })
+    }
+
+    fn field(&self, object: &str, key: &str) -> Option<&str> {
+        let prefix = format!("exists {object} name:{} ", self.resource);
+        let line = self.text.lines().find_map(|line| line.strip_prefix(&prefix))?;
         line.split(' ').find_map(|pair| pair.strip_prefix(key)?.strip_prefix(':'))
-    };
-    let parse_disk_state = |state_name: Option<&str>| match state_name {
+    }
+}
+
+fn parse_disk_state(name: Option<&str>) -> DrbdDiskState {
+    match name {
         Some("UpToDate") => DrbdDiskState::UpToDate,
         Some("Consistent") => DrbdDiskState::Consistent,
         Some("Outdated") => DrbdDiskState::Outdated,
         Some("Diskless" | "Failed") | None => DrbdDiskState::Diskless,
-        // Also while it attaches or negotiates.
+        // This includes the transient states `Attaching` and `Negotiating`.
         Some(_) => DrbdDiskState::Inconsistent,
-    };
-    let (connection, peer_disk) = (field_value("connection", "connection"), field_value("peer-device", "peer-disk"));
-    let is_connected = connection == Some("Connected") && peer_disk != Some("DUnknown");
-    Some(DrbdStatus {
-        is_primary: field_value("resource", "role")? == "Primary",
-        disk_state: parse_disk_state(field_value("device", "disk")),
-        peer: is_connected.then(|| (field_value("connection", "role") == Some("Primary"), parse_disk_state(peer_disk))),
-        is_standalone: connection.is_none_or(|connection| connection == "StandAlone"),
-        is_suspended: field_value("resource", "suspended").is_some_and(|state| state != "no"),
-        allows_two_primaries: false,
-    })
+    }
 }
 
 impl LocalHost {
-    pub(super) fn run_drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult {
-        let (name, minor) = (resource_name(volume), volume.record.port.to_string());
-        let symlink_path = volume.record.place.source_path(&volume.id);
-        let drbdadm = |args: &[&str]| {
-            let file = self.write_resource_file(volume)?;
-            self.run_journalled(&[&["drbdadm", "-c", &file][..], args, &[&name]].concat())
-        };
+    pub(super) fn run_drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> HostResult {
+        let name = resource_name(volume);
+        let minor = volume.record.port.to_string();
         match request {
-            DrbdRequest::Format => drbdadm(&["create-md", "--force"]),
+            DrbdRequest::Format => self.drbdadm(volume, &["create-md", "--force"]),
             DrbdRequest::Up => {
-                Path::new(&symlink_path)
-                    .parent()
-                    .into_iter()
-                    .try_for_each(create_public_dir)
-                    .and_then(|()| remove_if_exists(&symlink_path))?;
-                with_path_context(
-                    &symlink_path,
-                    std::os::unix::fs::symlink(format!("/dev/drbd{minor}"), &symlink_path),
-                )?;
-                // Finds the metadata of a volume that has grown since. If none has, this fails.
-                drbdadm(&["check-resize"]).ok();
-                drbdadm(&["up"])
+                link_device(volume)?;
+                // This finds the metadata if the volume has grown while it was down, and fails otherwise.
+                self.drbdadm(volume, &["check-resize"]).ok();
+                self.drbdadm(volume, &["up"])
             }
-            // These need no file, so they work for a node that has left git too.
+            // `drbdsetup` needs no resource file, so these also work on a node that the manifests no longer have.
             DrbdRequest::Down => {
-                self.run_journalled(&["drbdsetup", "down", &name]).and_then(|()| remove_if_exists(&symlink_path))
+                self.run_journalled(&["drbdsetup", "down", &name])?;
+                remove_if_exists(volume.record.place.source_path(&volume.id))
             }
             DrbdRequest::Demote if is_drbd_9()? => self.run_journalled(&["drbdsetup", "secondary", &name]),
             DrbdRequest::Demote => self.run_journalled(&["drbdsetup", "secondary", &minor]),
@@ -108,30 +120,36 @@ impl LocalHost {
                 self.run_journalled(&["drbdsetup", "detach", &minor, "--force"])?;
                 self.run_drbd(volume, DrbdRequest::ResumeWrites)
             }
-            DrbdRequest::Connect { discard: true } => drbdadm(&["connect", "--discard-my-data"]),
-            DrbdRequest::Connect { discard: false } => drbdadm(&["connect"]),
-            DrbdRequest::Disconnect => drbdadm(&["disconnect", "--force"]),
-            DrbdRequest::Promote { force: true } => drbdadm(&["primary", "--force"]),
-            DrbdRequest::Promote { force: false } => drbdadm(&["primary"]),
-            DrbdRequest::AllowTwo(true) => drbdadm(&["net-options", "--allow-two-primaries=yes"]),
-            DrbdRequest::AllowTwo(false) => drbdadm(&["net-options", "--allow-two-primaries=no"]),
-            DrbdRequest::Resize(size) => {
-                let is_large_enough = || {
-                    let sectors = read_if_exists(format!("/sys/block/drbd{minor}/size"))?
-                        .and_then(|text| text.trim().parse().ok());
-                    Ok::<_, String>(sectors.is_some_and(|sectors: u64| sectors * 512 >= size.bytes()))
-                };
-                if !is_large_enough()? {
-                    drbdadm(&["resize"])?;
-                }
-                if is_large_enough()? { Ok(()) } else { Err(format!("it grows to {size} when the other volume has")) }
-            }
+            DrbdRequest::Connect { discard: true } => self.drbdadm(volume, &["connect", "--discard-my-data"]),
+            DrbdRequest::Connect { discard: false } => self.drbdadm(volume, &["connect"]),
+            DrbdRequest::Disconnect => self.drbdadm(volume, &["disconnect", "--force"]),
+            DrbdRequest::Promote { force: true } => self.drbdadm(volume, &["primary", "--force"]),
+            DrbdRequest::Promote { force: false } => self.drbdadm(volume, &["primary"]),
+            DrbdRequest::AllowTwo(true) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=yes"]),
+            DrbdRequest::AllowTwo(false) => self.drbdadm(volume, &["net-options", "--allow-two-primaries=no"]),
+            DrbdRequest::Resize(size) => self.resize_device(volume, size),
         }
     }
 
-    /// Lets DRBD write down where its metadata lies, before the end of the volume moves away from it. If the host dies
-    /// before the pair has grown, `check-resize` finds the metadata by that.
-    pub(super) fn save_metadata_location(&self, volume: &GuestVolume) -> GuestResult {
+    /// Runs `drbdadm` on the resource of a disk, with a freshly written resource file.
+    fn drbdadm(&self, volume: &GuestVolume, args: &[&str]) -> HostResult {
+        let file = self.write_resource_file(volume)?;
+        self.run_journalled(&[&["drbdadm", "-c", &file][..], args, &[&resource_name(volume)]].concat())
+    }
+
+    fn resize_device(&self, volume: &GuestVolume, size: SizeMib) -> HostResult {
+        if !device_has_size(volume, size)? {
+            self.drbdadm(volume, &["resize"])?;
+        }
+        if !device_has_size(volume, size)? {
+            return Err(HostError::PeerVolumeTooSmall(size));
+        }
+        Ok(())
+    }
+
+    /// Makes DRBD record the position of its metadata, before the volume grows beyond it. If the host crashes before
+    /// DRBD has moved the metadata to the new end, `check-resize` finds it by this record.
+    pub(super) fn save_metadata_location(&self, volume: &GuestVolume) -> HostResult {
         if !volume.record.place.is_drbd_pair() || query_replica(volume)?.is_none() {
             return Ok(());
         }
@@ -139,27 +157,28 @@ impl LocalHost {
         self.run_journalled(&["sync", "--file-system", "/var/lib/drbd"])
     }
 
-    /// Writes the file of a pair, and returns its path.
-    fn write_resource_file(&self, volume: &GuestVolume) -> Result<String, String> {
-        let DiskLocation::Volume { group, nodes } = &volume.record.place else { return Err("it is no pair".into()) };
+    /// Writes the resource file of a disk, and returns its path.
+    fn write_resource_file(&self, volume: &GuestVolume) -> HostResult<String> {
+        let DiskLocation::Volume { group, nodes } = &volume.record.place else { return Err(HostError::NotReplicated) };
         if !Path::new("/proc/drbd").exists() {
             self.run_journalled(&["modprobe", "drbd"])?;
         }
-        let (name, port, handler) = (resource_name(volume), volume.record.port, &self.fence_peer_command);
+        let name = resource_name(volume);
+        let port = volume.record.port;
+        let handler = &self.fence_peer_command;
         let disk = volumes::activate_volume(self, volume, group)?;
-        let address_line = |address: IpAddr| {
-            format!(
-                "  floating {} {};\n",
-                if address.is_ipv4() { "ipv4" } else { "ipv6" },
-                SocketAddr::new(address, port)
-            )
-        };
-        let address_lines =
-            nodes.iter().map(|node| self.address_of(node).map(address_line)).collect::<Result<String, _>>()?;
+        let mut address_lines = String::new();
+        for node in nodes {
+            let address = SocketAddr::new(self.address_of(node)?, port);
+            let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
+            address_lines.push_str(&format!("  floating {family} {address};\n"));
+        }
+        // DRBD 8 has this option in the section `disk`, and DRBD 9 in `net`.
         let fencing = "fencing resource-and-stonith;";
         let (disk_options, net_options, options) =
             if is_drbd_9()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
-        // A lost peer holds writes up for 3 to 5 s. The least rate keeps a first sync going beside a busy guest.
+        // With these time-outs, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the first sync going while the
+        // guest is busy.
         let text = format!(
             "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{disk};\n  \
              meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \
@@ -173,6 +192,22 @@ impl LocalHost {
     }
 }
 
-fn is_drbd_9() -> Result<bool, String> {
+/// Links the path under which the guest opens a disk to DRBD's device.
+fn link_device(volume: &GuestVolume) -> HostResult {
+    let link = volume.record.place.source_path(&volume.id);
+    if let Some(dir) = Path::new(&link).parent() {
+        create_public_dir(dir)?;
+    }
+    remove_if_exists(&link)?;
+    with_path_context(&link, std::os::unix::fs::symlink(format!("/dev/drbd{}", volume.record.port), &link))
+}
+
+/// Whether DRBD's device has at least this size.
+fn device_has_size(volume: &GuestVolume, size: SizeMib) -> HostResult<bool> {
+    let text = read_if_exists(format!("/sys/block/drbd{}/size", volume.record.port))?.unwrap_or_default();
+    Ok(text.trim().parse::<u64>().is_ok_and(|sectors| sectors * 512 >= size.bytes()))
+}
+
+fn is_drbd_9() -> HostResult<bool> {
     Ok(read_if_exists("/proc/drbd")?.is_some_and(|text| !text.starts_with("version: 8")))
 }

@@ -1,10 +1,11 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
 use super::{
-    IMAGE_TIMEOUT, LocalHost, block_on, create_public_dir, program_from_args, query_json, read_if_exists,
-    remove_if_exists, run_for_output, with_path_context,
+    HostError, HostResult, IMAGE_TIMEOUT, LocalHost, create_public_dir, query_json, read_if_exists, remove_if_exists,
+    run_for_output, with_path_context,
 };
-use hafen_guest::{GuestResult, GuestVolume};
+use crate::command::{self, block_on};
+use hafen_guest::GuestVolume;
 use hafen_model::spec::guest::{
     DiskImage, DiskLocation, GUEST_MEDIA_DIR, Guest, SizeMib, cloud_init_seed_path, user_data_path,
 };
@@ -15,41 +16,55 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 use std::time::Duration;
 
-/// Formats of which `qemu-img info` tells every other file that they read.
-const SUPPORTED_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
-/// How often the progress of an image is told. Each time costs an entry of the log.
+/// The formats for which `qemu-img info` lists all other files that an image refers to.
+pub(super) const SUPPORTED_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
+/// How often the progress of an image is reported. Each report is an entry in the log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// Where libvirt keeps the state of each TPM.
 const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
 
-fn check_digest(path: &str, image: &DiskImage) -> GuestResult {
-    let stdout = block_on(run_for_output(program_from_args(&["sha256sum", path], IMAGE_TIMEOUT)))?;
-    match stdout.trim_start_matches('\\').split(' ').next().unwrap_or_default() {
-        digest if digest == image.sha256 => Ok(()),
-        digest => Err(format!("{} has the SHA-256 {digest}, not the one that the Cluster names", image.from)),
-    }
+#[derive(Debug, PartialEq, Eq)]
+pub struct ImageInfo {
+    pub format: String,
+    /// The size of the disk in the image.
+    pub size: SizeMib,
 }
 
-/// The format of an image and the size of the disk in it.
-pub fn inspect(path: &str) -> Result<(String, SizeMib), String> {
-    check_image_info(path, &query_json(&["qemu-img", "info", "--output", "json", path])?)
+/// Reads the format and size of an image. Refuses one that refers to another file, because `qemu-img` would copy that
+/// file of the host into the disk.
+pub fn inspect(path: &str) -> HostResult<ImageInfo> {
+    let info = query_json(&["qemu-img", "info", "--output", "json", path])?;
+    let format = info["format"].as_str().unwrap_or_default().to_owned();
+    if !SUPPORTED_FORMATS.contains(&format.as_str()) {
+        return Err(HostError::UnsupportedImageFormat { format });
+    }
+    if let Some(file) = referenced_files(&info).find(|name| *name != path) {
+        return Err(HostError::ImageReadsOtherFile { file: file.clone() });
+    }
+    let bytes = info["virtual-size"].as_u64().ok_or(HostError::NoSizeInOutput { program: "qemu-img" })?;
+    Ok(ImageInfo { format, size: SizeMib::from_bytes_ceil(bytes) })
 }
 
-/// Refuses an image that refers to another file: `qemu-img` would copy a file of the host into the disk.
-fn check_image_info(path: &str, info: &Value) -> Result<(String, SizeMib), String> {
-    let (format, details) = (info["format"].as_str().unwrap_or_default(), &info["format-specific"]["data"]);
-    if !SUPPORTED_FORMATS.contains(&format) {
-        return Err(format!(
-            "its image has the format `{format}`; convert it to one of {}",
-            SUPPORTED_FORMATS.join(", ")
-        ));
-    }
+/// The backing file, the data file and the extents in the output of `qemu-img info`.
+fn referenced_files(info: &Value) -> impl Iterator<Item = &Value> {
+    let details = &info["format-specific"]["data"];
     let extents = details["extents"].as_array().into_iter().flatten().map(|extent| &extent["filename"]);
-    let mut referenced_files = [&info["backing-filename"], &details["data-file"]].into_iter().chain(extents);
-    if let Some(other_file) = referenced_files.find(|name| !name.is_null() && *name != path) {
-        return Err(format!("its image refers to the file {other_file}; make one file of it with `qemu-img convert`"));
+    [&info["backing-filename"], &details["data-file"]].into_iter().chain(extents).filter(|name| !name.is_null())
+}
+
+fn check_digest(path: &str, image: &DiskImage) -> HostResult {
+    let stdout = block_on(run_for_output(command::program(&["sha256sum", path], IMAGE_TIMEOUT)))?;
+    // `sha256sum` starts the line with a backslash if it has escaped the file name.
+    let digest = stdout.trim_start_matches('\\').split(' ').next().unwrap_or_default();
+    if digest != image.sha256 {
+        return Err(HostError::WrongDigest { origin: image.from.clone(), digest: digest.to_owned() });
     }
-    Ok((format.to_owned(), SizeMib::from_bytes_ceil(info["virtual-size"].as_u64().ok_or("qemu-img tells no size")?)))
+    Ok(())
+}
+
+/// Whether an image is a file on the host, and not a URL.
+fn is_local(image: &DiskImage) -> bool {
+    image.from.starts_with('/')
 }
 
 /// The last percentage in the output of `qemu-img -p`.
@@ -58,64 +73,74 @@ fn parse_progress(stdout: &str) -> Option<u8> {
 }
 
 impl LocalHost {
-    /// The path of a checked image. A file of the host is read where it lies.
-    pub(super) fn fetch_file(&self, image: &DiskImage) -> Result<String, String> {
-        match image.from.starts_with('/') {
-            true => check_digest(&image.from, image).map(|()| image.from.clone()),
-            false => self.ensure_cached(image).map(|()| image.path()),
+    /// Fetches and checks an image, and returns its path. A file on the host is not copied.
+    pub(super) fn fetch_file(&self, image: &DiskImage) -> HostResult<String> {
+        if is_local(image) {
+            check_digest(&image.from, image)?;
+            return Ok(image.from.clone());
         }
+        self.ensure_cached(image)?;
+        Ok(image.path())
     }
 
-    /// Gets a checked copy of an image, once for all guests.
-    fn ensure_cached(&self, image: &DiskImage) -> GuestResult {
-        let (path, partial_path) = (image.path(), image.path() + ".part");
+    /// Puts a checked copy of an image into the cache that all guests share.
+    fn ensure_cached(&self, image: &DiskImage) -> HostResult {
+        let path = image.path();
         if Path::new(&path).exists() {
             return Ok(());
         }
         create_public_dir(GUEST_MEDIA_DIR)?;
-        let lock = with_path_context(GUEST_MEDIA_DIR, File::create(path.clone() + ".lock"))?;
-        let _lock_guard =
-            Flock::lock(lock, FlockArg::LockExclusive).map_err(|(_, error)| format!("{path}.lock: {error}"))?;
+        let lock_path = format!("{path}.lock");
+        let lock_file = with_path_context(GUEST_MEDIA_DIR, File::create(&lock_path))?;
+        let _lock = Flock::lock(lock_file, FlockArg::LockExclusive)
+            .map_err(|(_, cause)| HostError::Lock { path: lock_path, cause })?;
+        // Another guest may have fetched it while this one waited for the lock.
         if Path::new(&path).exists() {
             return Ok(());
         }
-        let curl_args = [
-            "curl",
-            "-fsSL",
-            "--proto",
-            "=https,http",
-            "--speed-time",
-            "60",
-            "--output",
-            &partial_path,
-            "--url",
-            &image.from,
-        ];
-        let copy_args = ["cp", "--reflink=auto", &image.from, &partial_path];
-        let fetched = block_on(
-            self.spawn_journalled(if image.from.starts_with('/') { &copy_args } else { &curl_args }, IMAGE_TIMEOUT),
-        );
-        let stored = fetched.and_then(|()| check_digest(&partial_path, image)).and_then(|()| {
-            with_path_context(&partial_path, fs::set_permissions(&partial_path, fs::Permissions::from_mode(0o644)))?;
-            with_path_context(
-                &path,
-                File::open(&partial_path)
-                    .and_then(|file| file.sync_all())
-                    .and_then(|()| fs::rename(&partial_path, &path)),
-            )
-        });
-        stored.and(remove_if_exists(&partial_path))
+        let partial_path = format!("{path}.part");
+        let result = self.download(image, &partial_path);
+        let cleanup_result = remove_if_exists(&partial_path);
+        result.and(cleanup_result)
     }
 
-    pub(super) fn write_image(
+    /// Downloads or copies an image to `partial_path`, checks it, and renames it to its path in the cache.
+    fn download(&self, image: &DiskImage, partial_path: &str) -> HostResult {
+        let args: &[&str] = if is_local(image) {
+            &["cp", "--reflink=auto", &image.from, partial_path]
+        } else {
+            &[
+                "curl",
+                "-fsSL",
+                "--proto",
+                "=https,http",
+                "--speed-time",
+                "60",
+                "--output",
+                partial_path,
+                "--url",
+                &image.from,
+            ]
+        };
+        block_on(self.spawn_journalled(args, IMAGE_TIMEOUT))?;
+        check_digest(partial_path, image)?;
+        with_path_context(partial_path, fs::set_permissions(partial_path, fs::Permissions::from_mode(0o644)))?;
+        let path = image.path();
+        with_path_context(&path, File::open(partial_path).and_then(|file| file.sync_all()))?;
+        with_path_context(&path, fs::rename(partial_path, &path))
+    }
+
+    /// Writes a fetched image to a volume with `qemu-img convert`.
+    pub(super) fn convert_image(
         &self,
         volume: &GuestVolume,
         image: &DiskImage,
         report_progress: &dyn Fn(u8),
-    ) -> GuestResult {
-        let source = if image.from.starts_with('/') { image.from.clone() } else { image.path() };
-        let (format, _) = inspect(&source)?;
-        let (place, progress_file) = (&volume.record.place, self.state_file("progress").to_string_lossy().into_owned());
+    ) -> HostResult {
+        let source = if is_local(image) { image.from.clone() } else { image.path() };
+        let format = inspect(&source)?.format;
+        let place = &volume.record.place;
+        let progress_file = self.state_file("progress").to_string_lossy().into_owned();
         let destination = match place {
             DiskLocation::Folder(_) => super::volumes::partial_path(volume),
             DiskLocation::Rbd(_) => format!("rbd:{}", place.source_path(&volume.id)),
@@ -123,58 +148,74 @@ impl LocalHost {
         };
         let mut args = vec!["sh", "-c", r#"exec "$@" >"$0""#, &progress_file, "qemu-img", "convert", "-p", "-n"];
         // A new logical volume may hold old data, so qemu-img must write the image's zeros too.
-        args.extend(place.nodes().is_empty().then_some("--target-is-zero"));
+        if place.nodes().is_empty() {
+            args.push("--target-is-zero");
+        }
         args.extend(["-t", "writeback", "-f", &format, "-O", "raw", &source, &destination]);
         self.write_state_file("progress", "")?;
         let runtime = tokio::runtime::Handle::current();
         let mut write_task = runtime.spawn(self.spawn_journalled(&args, IMAGE_TIMEOUT));
         loop {
-            match runtime.block_on(async { tokio::time::timeout(PROGRESS_INTERVAL, &mut write_task).await }) {
-                Ok(result) => return result.map_err(|error| error.to_string())?,
-                Err(_) => read_if_exists(&progress_file)
-                    .ok()
-                    .flatten()
-                    .as_deref()
-                    .and_then(parse_progress)
-                    .into_iter()
-                    .for_each(report_progress),
+            if let Ok(result) =
+                runtime.block_on(async { tokio::time::timeout(PROGRESS_INTERVAL, &mut write_task).await })
+            {
+                return result.map_err(HostError::Task)?;
+            }
+            if let Ok(Some(output)) = read_if_exists(&progress_file)
+                && let Some(percent) = parse_progress(&output)
+            {
+                report_progress(percent);
             }
         }
     }
 
-    /// Provides what the domain names apart from its disks.
-    pub(super) fn provide_media(&self, guest: &Guest) -> GuestResult {
-        guest.cdroms.iter().try_for_each(|image| self.ensure_cached(image))?;
-        if guest.cloud_init {
-            self.make_cloud_init_seed(guest)?;
+    /// Provides the files that a domain needs besides its disks: CD-ROMs, the cloud-init seed and the TPM's state.
+    pub(super) fn provide_media(&self, guest: &Guest) -> HostResult {
+        for image in &guest.cdroms {
+            self.ensure_cached(image)?;
         }
-        let Some(dir) = &guest.tpm else { return Ok(()) };
-        let (state_dir, link) = (format!("{dir}/{}.tpm", self.guest_name()), format!("{TPM_STATE_DIR}/{}", guest.uuid));
-        with_path_context(&state_dir, fs::create_dir_all(&state_dir))
-            .and_then(|()| create_public_dir(TPM_STATE_DIR))?;
+        if guest.cloud_init {
+            self.create_cloud_init_seed(guest)?;
+        }
+        if let Some(dir) = &guest.tpm {
+            self.link_tpm_state(guest, dir)?;
+        }
+        Ok(())
+    }
+
+    /// Makes libvirt keep the state of the guest's TPM below `dir`.
+    fn link_tpm_state(&self, guest: &Guest, dir: &str) -> HostResult {
+        let state_dir = format!("{dir}/{}.tpm", self.guest_name());
+        let link = format!("{TPM_STATE_DIR}/{}", guest.uuid);
+        with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
+        create_public_dir(TPM_STATE_DIR)?;
         // A guest that was taken over has its state in libvirt's directory. It is copied, and the original is kept.
         if fs::symlink_metadata(&link).is_ok_and(|metadata| metadata.is_dir()) {
             self.run_journalled(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state_dir])?;
             with_path_context(&link, fs::rename(&link, format!("{link}.taken-over")))?;
         }
-        remove_if_exists(&link).and_then(|()| with_path_context(&link, symlink(&state_dir, &link)))
+        remove_if_exists(&link)?;
+        with_path_context(&link, symlink(&state_dir, &link))
     }
 
-    fn make_cloud_init_seed(&self, guest: &Guest) -> GuestResult {
-        let seed = cloud_init_seed_path(self.guest_name());
-        // The guest may have been started with a `cloudInit` that git no longer has.
-        let user_data = Some(user_data_path(self.guest_name())).filter(|path| Path::new(path).exists());
-        self.write_state_file(
-            "meta-data",
-            &format!("instance-id: {}\nlocal-hostname: \"{}\"\n", guest.uuid, self.guest_name()),
-        )?;
-        let meta_data = format!("meta-data={}", self.state_file("meta-data").display());
-        let user_data = user_data.map(|path| format!("user-data={path}"));
+    /// Creates the ISO image from which cloud-init reads its configuration.
+    fn create_cloud_init_seed(&self, guest: &Guest) -> HostResult {
+        let name = self.guest_name();
+        self.write_state_file("meta-data", &format!("instance-id: {}\nlocal-hostname: \"{name}\"\n", guest.uuid))?;
         create_public_dir(GUEST_MEDIA_DIR)?;
-        // It can hold secrets. libvirt opens it for the guest.
+        let seed = cloud_init_seed_path(name);
+        let meta_data_arg = format!("meta-data={}", self.state_file("meta-data").display());
+        let user_data = user_data_path(name);
+        let user_data_arg = format!("user-data={user_data}");
+        // The seed can hold secrets, so only root may read it. libvirt opens it for the guest.
         let mut args = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
-        args.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data].into_iter().chain(user_data.as_deref()));
-        remove_if_exists(&seed).and_then(|()| self.run_journalled(&args))
+        args.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data_arg]);
+        // The guest may have been started with a `cloudInit` that its manifest no longer has.
+        if Path::new(&user_data).exists() {
+            args.push(&user_data_arg);
+        }
+        remove_if_exists(&seed)?;
+        self.run_journalled(&args)
     }
 }
 
@@ -191,13 +232,17 @@ mod tests {
             let path = dir.path().join(name).display().to_string();
             tokio::task::block_in_place(|| inspect(&path))
         };
-        assert_eq!(create_and_inspect("secret", "-f raw"), Ok(("raw".into(), SizeMib(3))));
-        assert_eq!(create_and_inspect("plain.qcow2", "-f qcow2"), Ok(("qcow2".into(), SizeMib(3))));
-        assert_eq!(create_and_inspect("plain.vmdk", "-f vmdk"), Ok(("vmdk".into(), SizeMib(3))));
+        let info = |format: &str| ImageInfo { format: format.into(), size: SizeMib(3) };
+        assert_eq!(create_and_inspect("secret", "-f raw").unwrap(), info("raw"));
+        assert_eq!(create_and_inspect("plain.qcow2", "-f qcow2").unwrap(), info("qcow2"));
+        assert_eq!(create_and_inspect("plain.vmdk", "-f vmdk").unwrap(), info("vmdk"));
         let data = format!("-f qcow2 -o data_file={}/data", dir.path().display());
         for options in ["-f qcow2 -F raw -b secret", &data, "-f vmdk -o subformat=monolithicFlat"] {
-            assert!(create_and_inspect("image", options).unwrap_err().contains("refers to the file"), "{options}");
+            assert!(
+                matches!(create_and_inspect("image", options), Err(HostError::ImageReadsOtherFile { .. })),
+                "{options}"
+            );
         }
-        assert!(create_and_inspect("old", "-f qed").unwrap_err().contains("convert it"));
+        assert!(matches!(create_and_inspect("old", "-f qed"), Err(HostError::UnsupportedImageFormat { .. })));
     }
 }

@@ -1,8 +1,9 @@
 //! This node as the [`GuestHost`] of a guest. Every call blocks, so it runs on a thread of its own.
 //!
-//! libvirt, LVM, Ceph and DRBD are asked through their programs, so that hafen links none of them.
+//! libvirt, LVM, Ceph and DRBD are used through their command-line tools, so that hafen links none of them.
 
 mod drbd;
+mod error;
 mod images;
 mod libvirt;
 pub mod processes;
@@ -10,16 +11,19 @@ mod tpm;
 mod volumes;
 
 pub use drbd::{FENCE_PEER_HANDLER, fence_peer_exit_code, fence_peer_script};
+pub use error::HostError;
 pub use libvirt::GuestConsole;
 
 use super::cgroup::CgroupHandle;
-use super::files::{block_on, failure_message, program_from_command};
+use super::command::{self, CommandFailure, block_on};
+use super::files::none_if_missing;
 use super::journal::{JournalledOp, OperationJournal};
-use super::process::{self, OutputCapture, Program};
+use super::process::{OutputCapture, Program};
+use error::HostResult;
 use hafen_fs::FileMode;
 use hafen_guest::{
     DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress,
-    VolumeInfo, VolumeStage,
+    StartKind, VolumeInfo, VolumeStage,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, GuestNetwork, SizeMib};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, LogIndex, NodeId};
@@ -29,18 +33,23 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For a program that only asks.
+/// For a program that only reads.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
 /// For a program that changes something.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// For downloading, checking or writing an image: 2 TB at 100 MB/s.
 pub const IMAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
+/// The state file that exists while the guest's process was never resumed.
+const UNRESUMED_FILE: &str = "marked";
+/// The state file that lists the killed processes, whose threads may still write.
+const KILLED_FILE: &str = "killed";
+
 pub struct LocalHost {
     pub instance: InstanceId,
     pub cluster: Arc<dyn GuestClusterView + Send + Sync>,
     pub cluster_id: String,
-    /// For what the host remembers about this guest until it boots.
+    /// The directory of this guest's state files. A reboot empties it.
     pub run_dir: PathBuf,
     /// The command line of DRBD's handler.
     pub fence_peer_command: String,
@@ -50,54 +59,53 @@ pub struct LocalHost {
     pub started_at: Instant,
 }
 
-/// Turns the error of a file into a text that names it.
-fn with_path_context<T>(path: impl AsRef<Path>, result: io::Result<T>) -> Result<T, String> {
-    result.map_err(|error| format!("{}: {error}", path.as_ref().display()))
+/// Adds the path to an IO error.
+fn with_path_context<T>(path: impl AsRef<Path>, result: io::Result<T>) -> HostResult<T> {
+    result.map_err(|cause| HostError::Io { path: path.as_ref().to_owned(), cause })
 }
 
-/// None: there is no such file.
-fn read_if_exists(path: impl AsRef<Path>) -> Result<Option<String>, String> {
-    with_path_context(&path, super::files::none_if_missing(std::fs::read_to_string(&path)))
+fn read_if_exists(path: impl AsRef<Path>) -> HostResult<Option<String>> {
+    with_path_context(&path, none_if_missing(std::fs::read_to_string(&path)))
 }
 
-fn remove_if_exists(path: impl AsRef<Path>) -> GuestResult {
-    with_path_context(&path, super::files::none_if_missing(std::fs::remove_file(&path))).map(drop)
+fn remove_if_exists(path: impl AsRef<Path>) -> HostResult {
+    with_path_context(&path, none_if_missing(std::fs::remove_file(&path))).map(drop)
 }
 
-/// Makes a folder that QEMU can enter, whatever its user and the daemon's umask are.
-fn create_public_dir(path: impl AsRef<Path>) -> GuestResult {
-    let make_public = || std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755));
-    with_path_context(&path, std::fs::create_dir_all(&path).and_then(|()| make_public()))
+/// Creates a directory that QEMU can enter, whatever its user and the daemon's umask are.
+fn create_public_dir(path: impl AsRef<Path>) -> HostResult {
+    with_path_context(&path, std::fs::create_dir_all(&path))?;
+    with_path_context(&path, std::fs::set_permissions(&path, std::os::unix::fs::PermissionsExt::from_mode(0o755)))
 }
 
-fn program_from_args(args: &[&str], timeout: Duration) -> Program {
-    program_from_command(&args.iter().map(|arg| (*arg).to_owned()).collect::<Vec<_>>(), timeout)
-}
-
-async fn run_for_output(program: Program) -> Result<String, String> {
+/// Runs a program, and returns its output if it succeeds.
+async fn run_for_output(program: Program) -> HostResult<String> {
     let name = program.path.display().to_string();
-    let finished = process::run(program).await;
-    finished.survivors.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
+    let finished = command::run(program).await;
     match finished.status {
         ExecStatus::Exited(0) => Ok(finished.output),
-        ExecStatus::NotInstalled => Err(format!("`{name}` is not installed")),
-        status => Err(format!("{name}: {}", failure_message(status, &finished.output))),
+        ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: name }),
+        status => {
+            Err(HostError::ProgramFailed { program: name, failure: CommandFailure::new(status, &finished.output) })
+        }
     }
 }
 
-/// What a program prints, with its warnings.
-fn query(args: &[&str]) -> Result<String, String> {
-    block_on(run_for_output(program_from_args(args, QUERY_TIMEOUT)))
+/// Runs a program that only reads, and returns its standard output and standard error.
+fn query(args: &[&str]) -> HostResult<String> {
+    block_on(run_for_output(command::program(args, QUERY_TIMEOUT)))
 }
 
-/// What a program prints as JSON. Its errors are not in that stream, so it runs again to tell them.
-fn query_json(args: &[&str]) -> Result<serde_json::Value, String> {
-    let text = block_on(run_for_output(Program {
-        capture: OutputCapture::StdoutOnly,
-        ..program_from_args(args, QUERY_TIMEOUT)
-    }));
-    let text = text.map_err(|error| query(args).err().unwrap_or(error))?;
-    serde_json::from_str(&text).map_err(|error| format!("{}: {error}", args[0]))
+/// Runs a program that only reads, and parses its standard output as JSON.
+fn query_json(args: &[&str]) -> HostResult<serde_json::Value> {
+    let program = Program { capture: OutputCapture::StdoutOnly, ..command::program(args, QUERY_TIMEOUT) };
+    match block_on(run_for_output(program)) {
+        Ok(text) => {
+            serde_json::from_str(&text).map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
+        }
+        // Its standard error was discarded, so it runs again to get the message.
+        Err(error) => Err(query(args).err().unwrap_or(error)),
+    }
 }
 
 impl LocalHost {
@@ -109,32 +117,41 @@ impl LocalHost {
         self.run_dir.join(name)
     }
 
-    fn write_state_file(&self, name: &str, text: &str) -> GuestResult {
+    fn write_state_file(&self, name: &str, text: &str) -> HostResult {
         let path = self.state_file(name);
         with_path_context(&path, std::fs::create_dir_all(&self.run_dir))?;
         with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::Default))
     }
 
-    /// Runs a program that the next daemon must end, if this one dies first.
+    /// Runs a program with a journal entry, so that the next daemon ends it if this one dies first.
     fn spawn_journalled(
         &self,
         args: &[&str],
         timeout: Duration,
-    ) -> impl Future<Output = GuestResult> + Send + 'static + use<> {
+    ) -> impl Future<Output = HostResult> + Send + 'static + use<> {
         let op = JournalledOp::Action { instance: self.instance.clone(), kind: ActionKind::Start, epoch: None };
-        // A full disk must not keep a guest from stopping, nor a copy from being demoted.
-        let begin_result =
-            self.journal.begin(op).inspect_err(|error| tracing::warn!(%error, "failed to write the journal"));
-        let (entry, journal_file) = begin_result.ok().unzip();
-        let program = Program { journal_file, ..program_from_args(args, timeout) };
+        let mut program = command::program(args, timeout);
+        let entry = match self.journal.begin(op) {
+            Ok((entry, journal_file)) => {
+                program.journal_file = Some(journal_file);
+                Some(entry)
+            }
+            // A full disk must not keep a guest from stopping, nor a replica from being demoted.
+            Err(error) => {
+                tracing::warn!(%error, "failed to write the journal");
+                None
+            }
+        };
         async move {
-            let result = run_for_output(program).await.map(drop);
-            entry.into_iter().for_each(super::journal::OpenJournalEntry::finish);
-            result
+            let result = run_for_output(program).await;
+            if let Some(entry) = entry {
+                entry.finish();
+            }
+            result.map(drop)
         }
     }
 
-    fn run_journalled(&self, args: &[&str]) -> GuestResult {
+    fn run_journalled(&self, args: &[&str]) -> HostResult {
         block_on(self.spawn_journalled(args, CHANGE_TIMEOUT))
     }
 
@@ -142,10 +159,12 @@ impl LocalHost {
         self.cluster.state().spec().map(|spec| spec.guests.network).unwrap_or_default()
     }
 
-    fn address_of(&self, node: &NodeId) -> Result<IpAddr, String> {
-        let (state, link) = (self.cluster.state(), self.network().link);
+    /// The address of a node on the link that carries migrations and replication.
+    fn address_of(&self, node: &NodeId) -> HostResult<IpAddr> {
+        let state = self.cluster.state();
+        let link = self.network().link;
         let address = state.spec().and_then(|spec| spec.nodes.get(node)?.addresses.get(link).copied());
-        address.ok_or_else(|| format!("{node} has no address for `hosts.link: {link}`"))
+        address.ok_or_else(|| HostError::NoAddress { node: node.clone(), link })
     }
 }
 
@@ -155,86 +174,96 @@ impl GuestHost for LocalHost {
     }
 
     fn sleep(&self, duration: Duration) -> GuestResult {
-        block_on(async move {
-            tokio::time::sleep(duration).await;
-            Ok(())
-        })
+        block_on(async move { tokio::time::sleep(duration).await });
+        Ok(())
     }
 
-    fn has_process(&self, guest: &Guest) -> Result<bool, String> {
-        let killed_stamps = read_if_exists(self.state_file("killed"))?.unwrap_or_default();
-        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed_stamps.lines().any(processes::has_threads))
+    fn has_process(&self, guest: &Guest) -> GuestResult<bool> {
+        let killed = read_if_exists(self.state_file(KILLED_FILE))?.unwrap_or_default();
+        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed.lines().any(processes::has_threads))
     }
 
     fn kill(&self, guest: &Guest) -> GuestResult {
-        let qemus = processes::qemu_with_uuid(&guest.uuid)?;
-        let stamps: String = qemus.iter().map(|qemu| qemu.pid_and_start_time() + "\n").collect();
-        qemus.iter().for_each(processes::QemuProcess::kill);
-        if !qemus.is_empty()
-            && let Err(why) = self.write_state_file("killed", &stamps)
-        {
-            tracing::warn!(guest = self.guest_name(), why, "its threads are not watched while they end");
+        let qemu_processes = processes::qemu_with_uuid(&guest.uuid)?;
+        if qemu_processes.is_empty() {
+            return Ok(());
+        }
+        let killed: String = qemu_processes.iter().map(|qemu| qemu.pid_and_start_time() + "\n").collect();
+        for qemu in &qemu_processes {
+            qemu.kill();
+        }
+        if let Err(error) = self.write_state_file(KILLED_FILE, &killed) {
+            tracing::warn!(
+                guest = self.guest_name(),
+                why = error.to_string(),
+                "its threads are not watched while they end"
+            );
         }
         Ok(())
     }
 
-    fn is_marked_unresumed(&self) -> Result<bool, String> {
-        Ok(read_if_exists(self.state_file("marked"))?.is_some())
+    fn is_marked_unresumed(&self) -> GuestResult<bool> {
+        Ok(read_if_exists(self.state_file(UNRESUMED_FILE))?.is_some())
     }
 
     fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
-        if marked { self.write_state_file("marked", "") } else { remove_if_exists(self.state_file("marked")) }
+        if marked {
+            self.write_state_file(UNRESUMED_FILE, "")?;
+        } else {
+            remove_if_exists(self.state_file(UNRESUMED_FILE))?;
+        }
+        Ok(())
     }
 
-    fn prepare_host(&self, guest: &Guest, is_migration: bool) -> GuestResult {
-        self.check_prerequisites(guest, is_migration)?;
-        self.provide_media(guest)
+    fn prepare_host(&self, guest: &Guest, start: StartKind) -> GuestResult {
+        libvirt::check_prerequisites(guest, start)?;
+        Ok(self.provide_media(guest)?)
     }
 
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult {
-        self.run_libvirt(guest, request)
+        Ok(self.run_libvirt(guest, request)?)
     }
 
-    fn is_paused(&self, guest: &Guest) -> Result<bool, String> {
+    fn is_paused(&self, guest: &Guest) -> GuestResult<bool> {
         Ok(libvirt::virsh_on_guest(guest, "domstate")?.trim() != "running")
     }
 
-    fn begin_migration(&self, guest: &Guest, to: &NodeId, ticket: LogIndex) -> GuestResult {
-        self.migrate(guest, to, ticket)
+    fn begin_migration(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {
+        Ok(self.migrate(guest, to, migration_id)?)
     }
 
-    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String> {
-        self.read_migration()
+    fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
+        Ok(self.read_migration()?)
     }
 
     fn forget_migration(&self) -> GuestResult {
-        remove_if_exists(self.state_file(libvirt::MIGRATION_FILE))
+        Ok(remove_if_exists(self.state_file(libvirt::MIGRATION_FILE))?)
     }
 
-    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String> {
-        self.storage(volume)?.find()
+    fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {
+        Ok(self.storage(volume)?.find()?)
     }
 
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
-        self.storage(volume)?.create(size)
+        Ok(self.storage(volume)?.create(size)?)
     }
 
     fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
-        self.storage(volume)?.set_stage(stage)
+        Ok(self.storage(volume)?.set_stage(stage)?)
     }
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         let storage = self.storage(volume)?;
-        let existing = storage.find()?.ok_or_else(|| format!("it is not {}", volume.record.place))?;
+        let existing = storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
         if existing.size >= size {
             return Ok(());
         }
         self.save_metadata_location(volume)?;
-        storage.extend(size)
+        Ok(storage.extend(size)?)
     }
 
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
-        self.storage(volume)?.remove()
+        Ok(self.storage(volume)?.remove()?)
     }
 
     fn volume_user(&self, volume: &GuestVolume, used_paths: &[(hafen_model::ResourceId, String)]) -> Option<String> {
@@ -243,30 +272,30 @@ impl GuestHost for LocalHost {
             return Some(format!("{user} uses it as {alias}"));
         }
         std::fs::metadata(&path).ok()?;
-        processes::require_unused(&path).err()
+        processes::require_unused(&path).err().map(|error| error.to_string())
     }
 
-    fn fetch_image(&self, image: &DiskImage) -> Result<SizeMib, String> {
-        Ok(images::inspect(&self.fetch_file(image)?)?.1)
+    fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib> {
+        Ok(images::inspect(&self.fetch_file(image)?)?.size)
     }
 
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, report_progress: &dyn Fn(u8)) -> GuestResult {
-        self.write_image(volume, image, report_progress)
+        Ok(self.convert_image(volume, image, report_progress)?)
     }
 
     fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult {
-        volumes::write_synced(&volumes::sidecar_path(volume, "token"), &token.0.to_string())
+        Ok(volumes::write_synced(&volumes::sidecar_path(volume, "token"), &token.0.to_string())?)
     }
 
-    fn read_share_token(&self, volume: &GuestVolume) -> Result<Option<LogIndex>, String> {
+    fn read_share_token(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>> {
         Ok(read_if_exists(volumes::sidecar_path(volume, "token"))?.and_then(|text| text.parse().ok()).map(LogIndex))
     }
 
-    fn drbd_status(&self, volume: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
-        drbd::query_replica(volume)
+    fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {
+        Ok(drbd::query_replica(volume)?)
     }
 
     fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult {
-        self.run_drbd(volume, request)
+        Ok(self.run_drbd(volume, request)?)
     }
 }

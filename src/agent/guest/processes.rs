@@ -1,11 +1,12 @@
 //! Finds the QEMU processes of this host without libvirt, and the processes that use a file.
 
-use super::with_path_context;
+use super::{HostError, HostResult, with_path_context};
 use crate::journal::ProcessInfo;
 use nix::fcntl::{FcntlArg, fcntl};
 use nix::libc;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 
 pub struct QemuProcess {
     pub pid: i32,
@@ -14,90 +15,109 @@ pub struct QemuProcess {
 }
 
 impl QemuProcess {
-    /// Names the process also after its command line is gone.
+    /// Identifies the process for [`has_threads`], also after its command line is gone.
     pub fn pid_and_start_time(&self) -> String {
-        format!(
-            "{} {}",
-            self.pid,
-            state_and_start_time(&self.pid.to_string()).map(|(_, start_time)| start_time).unwrap_or_default()
-        )
+        let start_time = ProcessStat::read(&self.pid.to_string()).map(|stat| stat.start_time).unwrap_or_default();
+        format!("{} {start_time}", self.pid)
     }
 
     pub fn kill(&self) {
-        ProcessInfo::read(self.pid).inspect(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
+        if let Some(process) = ProcessInfo::read(self.pid) {
+            process.kill(nix::sys::signal::Signal::SIGKILL);
+        }
     }
 }
 
-pub fn list_qemu() -> Result<Vec<QemuProcess>, String> {
+pub fn list_qemu() -> HostResult<Vec<QemuProcess>> {
     let mut processes = Vec::new();
     for entry in with_path_context("/proc", fs::read_dir("/proc"))? {
         let entry = with_path_context("/proc", entry)?;
         let Some(pid) = entry.file_name().to_str().and_then(|name| name.parse().ok()) else { continue };
-        let read_proc_file = |name| match fs::read(entry.path().join(name)) {
-            // It has just ended.
-            Err(error) if matches!(error.raw_os_error(), Some(nix::libc::ENOENT | nix::libc::ESRCH)) => Ok(Vec::new()),
-            other => with_path_context(entry.path(), other),
-        };
-        let program = read_proc_file("comm")?;
+        let program = read_process_file(&entry.path(), "comm")?;
         if program.starts_with(b"qemu") || program.starts_with(b"kvm") {
-            processes.extend(parse_command_line(pid, &String::from_utf8_lossy(&read_proc_file("cmdline")?)));
+            let command_line = read_process_file(&entry.path(), "cmdline")?;
+            processes.extend(parse_command_line(pid, &String::from_utf8_lossy(&command_line)));
         }
     }
     Ok(processes)
 }
 
-pub fn qemu_with_uuid(uuid: &str) -> Result<Vec<QemuProcess>, String> {
+/// Reads a file below `/proc/PID`. It is empty if the process has just ended.
+fn read_process_file(process_dir: &Path, name: &str) -> HostResult<Vec<u8>> {
+    match fs::read(process_dir.join(name)) {
+        Err(error) if matches!(error.raw_os_error(), Some(libc::ENOENT | libc::ESRCH)) => Ok(Vec::new()),
+        result => with_path_context(process_dir, result),
+    }
+}
+
+pub fn qemu_with_uuid(uuid: &str) -> HostResult<Vec<QemuProcess>> {
     Ok(list_qemu()?.into_iter().filter(|qemu| qemu.uuid == uuid).collect())
 }
 
+/// None: libvirt did not start this process, because it has no UUID.
 fn parse_command_line(pid: i32, command_line: &str) -> Option<QemuProcess> {
-    let option_value = |option| command_line.split('\0').skip_while(|arg| *arg != option).nth(1);
-    let name = option_value("-name").and_then(|value| value.strip_prefix("guest=")?.split(',').next());
-    Some(QemuProcess {
-        pid,
-        name: name.unwrap_or_default().to_owned(),
-        uuid: option_value("-uuid")?.to_ascii_lowercase(),
-    })
+    let uuid = option_value(command_line, "-uuid")?.to_ascii_lowercase();
+    let name = option_value(command_line, "-name").and_then(|value| value.strip_prefix("guest=")?.split(',').next());
+    Some(QemuProcess { pid, name: name.unwrap_or_default().to_owned(), uuid })
 }
 
-/// The state of a process, and when it began.
-fn state_and_start_time(pid: &str) -> Option<(String, String)> {
-    let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
-    let mut fields = text.rsplit_once(") ")?.1.split(' ').map(str::to_owned);
-    Some((fields.next()?, fields.nth(18)?))
+fn option_value<'a>(command_line: &'a str, option: &str) -> Option<&'a str> {
+    command_line.split('\0').skip_while(|arg| *arg != option).nth(1)
 }
 
-/// Whether a killed process still has a thread. One that waits for its storage can yet write.
+/// Fields of `/proc/PID/stat` (proc(5)).
+struct ProcessStat {
+    is_zombie: bool,
+    start_time: String,
+}
+
+impl ProcessStat {
+    fn read(pid: &str) -> Option<Self> {
+        let text = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        let (_, after_name) = text.rsplit_once(") ")?;
+        let mut fields = after_name.split(' ');
+        Some(Self { is_zombie: fields.next()? == "Z", start_time: fields.nth(18)?.to_owned() })
+    }
+}
+
+/// Whether a killed process still has a thread. A thread that waits for its storage can still complete a write.
 pub fn has_threads(pid_and_start_time: &str) -> bool {
     let Some((pid, start_time)) = pid_and_start_time.split_once(' ') else { return false };
-    let has_other_threads = || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1);
-    state_and_start_time(pid).is_some_and(|(state, current_start_time)| {
-        current_start_time == start_time && (state != "Z" || has_other_threads())
-    })
+    let Some(stat) = ProcessStat::read(pid) else { return false };
+    if stat.start_time != start_time {
+        return false;
+    }
+    // A process is a zombie as soon as its main thread has exited.
+    !stat.is_zombie || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1)
 }
 
 /// Fails if a process of this host has the file open, under whatever name, or if any host has locked it, as QEMU does.
-pub fn require_unused(path: &str) -> Result<(), String> {
+pub fn require_unused(path: &str) -> HostResult {
     let target = with_path_context(path, fs::metadata(path))?;
     for process in with_path_context("/proc", fs::read_dir("/proc"))?.flatten() {
-        // Most entries are no process, and a process may end at any time.
-        let descriptors = fs::read_dir(process.path().join("fd")).into_iter().flatten().flatten();
-        let is_target = |file: fs::Metadata| (file.dev(), file.ino()) == (target.dev(), target.ino());
-        if descriptors.filter_map(|descriptor| fs::metadata(descriptor.path()).ok()).any(is_target) {
+        if has_file_open(&process.path(), &target) {
             let program = fs::read_to_string(process.path().join("comm")).unwrap_or_default();
-            let pid = process.file_name();
-            return Err(format!("{path} is in use by {} (process {})", program.trim(), pid.display()));
+            let pid = process.file_name().display().to_string();
+            return Err(HostError::InUse { path: path.to_owned(), program: program.trim().to_owned(), pid });
         }
     }
-    // Opening a device could promote it.
-    if !target.is_file() {
-        return Ok(());
-    }
-    let (file, whence) = (with_path_context(path, fs::File::open(path))?, libc::SEEK_SET as i16);
-    let mut lock = libc::flock { l_type: libc::F_WRLCK as i16, l_whence: whence, l_start: 0, l_len: 0, l_pid: 0 };
-    // A file system without locks says nothing about other hosts.
-    if fcntl(&file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16 {
-        return Err(format!("{path} is locked by a process, probably on another host"));
+    // A device is not opened, because DRBD could promote it then.
+    if target.is_file() && is_locked(&with_path_context(path, fs::File::open(path))?) {
+        return Err(HostError::Locked { path: path.to_owned() });
     }
     Ok(())
+}
+
+fn has_file_open(process_dir: &Path, target: &fs::Metadata) -> bool {
+    // Errors are expected: most entries of `/proc` are not processes, and a process may end at any time.
+    let Ok(descriptors) = fs::read_dir(process_dir.join("fd")) else { return false };
+    let mut open_files = descriptors.flatten().filter_map(|descriptor| fs::metadata(descriptor.path()).ok());
+    open_files.any(|file| file.dev() == target.dev() && file.ino() == target.ino())
+}
+
+/// Whether any process holds a lock on a file. On a file system without locks, the answer is no.
+fn is_locked(file: &fs::File) -> bool {
+    let mut lock =
+        libc::flock { l_type: libc::F_WRLCK as i16, l_whence: libc::SEEK_SET as i16, l_start: 0, l_len: 0, l_pid: 0 };
+    fcntl(file, FcntlArg::F_OFD_GETLK(&mut lock)).is_ok() && lock.l_type != libc::F_UNLCK as i16
 }

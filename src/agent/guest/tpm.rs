@@ -5,13 +5,15 @@
 /// no such TPM.
 fn unprotected_backend_offset(xml: &str) -> Option<usize> {
     let document = roxmltree::Document::parse(xml).ok()?;
-    let is_unprotected = |node: &roxmltree::Node<'_, '_>| {
-        node.has_tag_name("backend")
-            && node.parent().is_some_and(|parent| parent.has_tag_name("tpm"))
-            && node.attribute("type") == Some("emulator")
-            && !node.has_attribute("persistent_state")
-    };
-    Some(document.descendants().find(is_unprotected)?.range().start + "<backend".len())
+    let backend = document.descendants().find(is_unprotected_backend)?;
+    Some(backend.range().start + "<backend".len())
+}
+
+fn is_unprotected_backend(node: &roxmltree::Node<'_, '_>) -> bool {
+    node.has_tag_name("backend")
+        && node.parent().is_some_and(|parent| parent.has_tag_name("tpm"))
+        && node.attribute("type") == Some("emulator")
+        && !node.has_attribute("persistent_state")
 }
 
 /// Whether libvirt would delete the state of this domain's TPM if the domain ended while it is transient.

@@ -1,53 +1,60 @@
-//! Where disks lie: files, logical volumes, and images of Ceph. Each carries a mark with the cluster's id and its stage.
+//! The storage of disks: files, logical volumes and Ceph images. Each has a marker with the cluster's id and its stage.
 
-use super::{LocalHost, processes, query, query_json, read_if_exists, remove_if_exists, with_path_context};
+use super::{
+    HostError, HostResult, LocalHost, processes, query, query_json, read_if_exists, remove_if_exists, with_path_context,
+};
 use crate::files::none_if_missing;
 use hafen_fs::FileMode;
-use hafen_guest::{GuestResult, GuestVolume, VolumeInfo, VolumeStage};
+use hafen_guest::{GuestVolume, VolumeInfo, VolumeStage};
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
-use std::fs::{self, File, OpenOptions};
+use std::fs::{self, OpenOptions};
 use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-const STAGE_NAMES: [(VolumeStage, &str); 3] =
-    [(VolumeStage::Allocated, "begun"), (VolumeStage::Formatted, "formatted"), (VolumeStage::Ready, "made")];
+const STAGES: [VolumeStage; 3] = [VolumeStage::Allocated, VolumeStage::Formatted, VolumeStage::Ready];
 
+/// The operations on one volume. The methods of [`GuestHost`](hafen_guest::GuestHost) describe them.
 pub(super) trait VolumeStorage {
-    fn find(&self) -> Result<Option<VolumeInfo>, String>;
-    fn create(&self, size: SizeMib) -> GuestResult;
-    fn set_stage(&self, stage: VolumeStage) -> GuestResult;
-    fn extend(&self, size: SizeMib) -> GuestResult;
-    fn remove(&self) -> GuestResult;
+    fn find(&self) -> HostResult<Option<VolumeInfo>>;
+    fn create(&self, size: SizeMib) -> HostResult;
+    fn set_stage(&self, stage: VolumeStage) -> HostResult;
+    fn extend(&self, size: SizeMib) -> HostResult;
+    fn remove(&self) -> HostResult;
 }
 
 impl LocalHost {
-    pub(super) fn storage<'a>(&'a self, volume: &'a GuestVolume) -> Result<Box<dyn VolumeStorage + 'a>, String> {
-        let (host, source) = (self, volume.record.place.source_path(&volume.id));
+    pub(super) fn storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
+        let source = volume.record.place.source_path(&volume.id);
         Ok(match &volume.record.place {
-            DiskLocation::Folder(_) => Box::new(FileStorage { host, volume, path: source }),
-            DiskLocation::Volume { group: volume_group, .. } => Box::new(LvmStorage { host, volume, volume_group }),
-            DiskLocation::Rbd(_) => Box::new(RbdStorage { host, image: source }),
-            DiskLocation::Device(path) => return Err(format!("{path} is used as it is")),
+            DiskLocation::Folder(_) => Box::new(FileStorage { host: self, volume, path: source }),
+            DiskLocation::Volume { group, .. } => Box::new(LvmStorage { host: self, volume, volume_group: group }),
+            DiskLocation::Rbd(_) => Box::new(RbdStorage { host: self, image: source }),
+            DiskLocation::Device(path) => return Err(HostError::UnmanagedDevice(path.clone())),
         })
     }
 
+    /// The text that is stored with a volume to mark it as this cluster's.
     fn stage_marker(&self, stage: VolumeStage) -> String {
-        let stage_name =
-            STAGE_NAMES.iter().find(|(candidate, _)| *candidate == stage).map_or("", |(_, stage_name)| stage_name);
+        let stage_name = match stage {
+            VolumeStage::Allocated => "begun",
+            VolumeStage::Formatted => "formatted",
+            VolumeStage::Ready => "made",
+        };
         format!("hafen-{}-{stage_name}", self.cluster_id)
     }
 
+    /// Finds this cluster's marker in the tags or metadata of a volume.
     fn parse_stage(&self, markers: &str) -> Option<VolumeStage> {
-        STAGE_NAMES.into_iter().map(|(stage, _)| stage).find(|stage| markers.contains(&self.stage_marker(*stage)))
+        STAGES.into_iter().find(|stage| markers.contains(&self.stage_marker(*stage)))
     }
 }
 
-/// The path of a small file beside a disk in a folder.
+/// The path of a small file next to a disk file.
 pub fn sidecar_path(volume: &GuestVolume, extension: &str) -> String {
     format!("{}.{extension}", volume.record.place.source_path(&volume.id))
 }
 
-pub fn write_synced(path: &str, text: &str) -> GuestResult {
+pub fn write_synced(path: &str, text: &str) -> HostResult {
     with_path_context(path, hafen_fs::replace(Path::new(path), text.as_bytes(), FileMode::Default))
 }
 
@@ -60,29 +67,26 @@ pub(super) fn is_same_file(a: &str, b: &str) -> bool {
     (a.dev(), a.ino()) == (b.dev(), b.ino())
 }
 
-fn sync_directory_of(path: &str) -> std::io::Result<()> {
-    File::open(Path::new(path).parent().unwrap_or(Path::new("/")))?.sync_all()
-}
-
 struct FileStorage<'a> {
     host: &'a LocalHost,
     volume: &'a GuestVolume,
     path: String,
 }
 
-/// The file in which a disk in a folder is made. It gets the disk's name only when it is whole, so whatever lies under
-/// that name is never a remainder that hafen may delete.
+/// The path of a disk file while it is created. It is renamed only when it is complete, so a file with the disk's own
+/// name is never a leftover that hafen may delete.
 pub(super) fn partial_path(volume: &GuestVolume) -> String {
     sidecar_path(volume, "hafen-part")
 }
 
-fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> GuestResult {
-    let file = options.write(true).mode(0o600).open(path);
-    with_path_context(path, file.and_then(|file| file.set_len(size.bytes()).and_then(|()| file.sync_all())))
+fn set_len(path: &str, options: &mut OpenOptions, size: SizeMib) -> HostResult {
+    let file = with_path_context(path, options.write(true).mode(0o600).open(path))?;
+    with_path_context(path, file.set_len(size.bytes()))?;
+    with_path_context(path, file.sync_all())
 }
 
 impl VolumeStorage for FileStorage<'_> {
-    fn find(&self) -> Result<Option<VolumeInfo>, String> {
+    fn find(&self) -> HostResult<Option<VolumeInfo>> {
         if let Some(file) = with_path_context(&self.path, none_if_missing(fs::metadata(&self.path)))? {
             let stage =
                 read_if_exists(sidecar_path(self.volume, "mark"))?.and_then(|marker| self.host.parse_stage(&marker));
@@ -97,12 +101,12 @@ impl VolumeStorage for FileStorage<'_> {
             .map(|file| VolumeInfo { stage: Some(VolumeStage::Allocated), size: SizeMib::from_bytes_ceil(file.len()) }))
     }
 
-    fn create(&self, size: SizeMib) -> GuestResult {
+    fn create(&self, size: SizeMib) -> HostResult {
         self.set_stage(VolumeStage::Allocated)?;
         set_len(&partial_path(self.volume), OpenOptions::new().create_new(true), size)
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
+    fn set_stage(&self, stage: VolumeStage) -> HostResult {
         write_synced(&sidecar_path(self.volume, "mark"), &self.host.stage_marker(stage))?;
         let partial_file = partial_path(self.volume);
         if stage != VolumeStage::Ready || !Path::new(&partial_file).exists() {
@@ -111,18 +115,16 @@ impl VolumeStorage for FileStorage<'_> {
         if Path::new(&self.path).exists() {
             return remove_if_exists(partial_file);
         }
-        with_path_context(
-            &self.path,
-            fs::rename(&partial_file, &self.path).and_then(|()| sync_directory_of(&self.path)),
-        )
+        with_path_context(&self.path, fs::rename(&partial_file, &self.path))?;
+        with_path_context(&self.path, hafen_fs::sync_parent(Path::new(&self.path)))
     }
 
-    fn extend(&self, size: SizeMib) -> GuestResult {
+    fn extend(&self, size: SizeMib) -> HostResult {
         set_len(&self.path, &mut OpenOptions::new(), size)
     }
 
-    fn remove(&self) -> GuestResult {
-        // Only a file that carries the mark of a whole disk is hafen's.
+    fn remove(&self) -> HostResult {
+        // The file belongs to hafen only if it is marked as complete.
         if self.find()?.is_some_and(|existing| existing.stage == Some(VolumeStage::Ready)) {
             processes::require_unused(&self.path)?;
             remove_if_exists(&self.path)?;
@@ -140,7 +142,7 @@ struct LvmStorage<'a> {
 }
 
 /// The logical volume of a disk, as `GROUP/NAME`. Activates it, because a host may not do that when it boots.
-pub fn activate_volume(host: &LocalHost, volume: &GuestVolume, volume_group: &str) -> Result<String, String> {
+pub fn activate_volume(host: &LocalHost, volume: &GuestVolume, volume_group: &str) -> HostResult<String> {
     let name = LvmStorage { host, volume, volume_group }.full_name();
     if !Path::new("/dev").join(&name).exists() {
         host.run_journalled(&["lvchange", "--activate", "y", &name])?;
@@ -158,34 +160,38 @@ impl LvmStorage<'_> {
         if self.volume.record.place.is_drbd_pair() { size.0 / 32_000 + 2 } else { 0 }
     }
 
+    /// The size of a logical volume that has room for a disk and DRBD's metadata, as an argument for LVM.
     fn gross_size_arg(&self, size: SizeMib) -> String {
-        // One more, so that `find` never tells less than was asked for.
-        format!(
-            "{}m",
-            size.0
-                + self.drbd_metadata_mib(size)
-                + u64::from(self.volume.record.place.is_drbd_pair()) * (1 + size.0 / 1_000_000)
-        )
+        let mut gross_mib = size.0 + self.drbd_metadata_mib(size);
+        if self.volume.record.place.is_drbd_pair() {
+            // Round up, so that the usable size that `find` computes is never below the requested size.
+            gross_mib += 1 + size.0 / 1_000_000;
+        }
+        format!("{gross_mib}m")
     }
 }
 
 impl VolumeStorage for LvmStorage<'_> {
-    fn find(&self) -> Result<Option<VolumeInfo>, String> {
+    fn find(&self) -> HostResult<Option<VolumeInfo>> {
         let options = ["--units", "b", "--nosuffix", "--options", "lv_full_name,lv_size,lv_tags", self.volume_group];
         let report = query_json(&[&["lvs", "--reportformat", "json"][..], &options].concat())?;
-        let volumes = report["report"][0]["lv"].as_array().ok_or("lvs lists no volumes")?;
+        let volumes = report["report"][0]["lv"].as_array().ok_or(HostError::NoVolumeList)?;
         let Some(volume) = volumes.iter().find(|lv| lv["lv_full_name"] == self.full_name()) else { return Ok(None) };
-        let bytes: u64 = volume["lv_size"].as_str().and_then(|size| size.parse().ok()).ok_or("lvs tells no size")?;
-        let (gross_size, stage) =
-            (SizeMib(bytes >> 20), self.host.parse_stage(volume["lv_tags"].as_str().unwrap_or_default()));
+        let bytes: u64 = volume["lv_size"]
+            .as_str()
+            .and_then(|size| size.parse().ok())
+            .ok_or(HostError::NoSizeInOutput { program: "lvs" })?;
+        let gross_size = SizeMib(bytes >> 20);
+        let stage = self.host.parse_stage(volume["lv_tags"].as_str().unwrap_or_default());
         if stage.is_some() {
             activate_volume(self.host, self.volume, self.volume_group)?;
         }
         Ok(Some(VolumeInfo { stage, size: SizeMib(gross_size.0.saturating_sub(self.drbd_metadata_mib(gross_size))) }))
     }
 
-    fn create(&self, size: SizeMib) -> GuestResult {
-        let (name, marker) = (format!("hafen-{}", self.volume.id), self.host.stage_marker(VolumeStage::Allocated));
+    fn create(&self, size: SizeMib) -> HostResult {
+        let name = format!("hafen-{}", self.volume.id);
+        let marker = self.host.stage_marker(VolumeStage::Allocated);
         self.host.run_journalled(&[
             "lvcreate",
             "--yes",
@@ -199,24 +205,20 @@ impl VolumeStorage for LvmStorage<'_> {
         ])
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
-        let tag_option = |(marker_stage, _)| {
-            format!(
-                "--{}={}",
-                if marker_stage == stage { "addtag" } else { "deltag" },
-                self.host.stage_marker(marker_stage)
-            )
-        };
-        let [begun, formatted, made] = STAGE_NAMES.map(tag_option);
-        self.host.run_journalled(&["lvchange", &begun, &formatted, &made, &self.full_name()])?;
+    fn set_stage(&self, stage: VolumeStage) -> HostResult {
+        let [allocated, formatted, ready] = STAGES.map(|tagged_stage| {
+            let option = if tagged_stage == stage { "addtag" } else { "deltag" };
+            format!("--{option}={}", self.host.stage_marker(tagged_stage))
+        });
+        self.host.run_journalled(&["lvchange", &allocated, &formatted, &ready, &self.full_name()])?;
         activate_volume(self.host, self.volume, self.volume_group).map(drop)
     }
 
-    fn extend(&self, size: SizeMib) -> GuestResult {
+    fn extend(&self, size: SizeMib) -> HostResult {
         self.host.run_journalled(&["lvextend", "--size", &self.gross_size_arg(size), &self.full_name()])
     }
 
-    fn remove(&self) -> GuestResult {
+    fn remove(&self) -> HostResult {
         self.host.run_journalled(&["lvremove", "--yes", &self.full_name()])
     }
 }
@@ -228,32 +230,35 @@ struct RbdStorage<'a> {
 }
 
 impl VolumeStorage for RbdStorage<'_> {
-    fn find(&self) -> Result<Option<VolumeInfo>, String> {
+    fn find(&self) -> HostResult<Option<VolumeInfo>> {
         let (pool, name) = self.image.split_once('/').unwrap_or_default();
         let images = query_json(&["rbd", "list", "--format", "json", pool])?;
-        if !images.as_array().ok_or("rbd lists no images")?.iter().any(|image_name| image_name == name) {
+        if !images.as_array().ok_or(HostError::NoImageList)?.iter().any(|image_name| image_name == name) {
             return Ok(None);
         }
         let bytes = query_json(&["rbd", "info", "--format", "json", &self.image])?["size"].as_u64();
         let stage = self.host.parse_stage(&query(&["rbd", "image-meta", "list", &self.image])?);
-        Ok(Some(VolumeInfo { stage, size: SizeMib::from_bytes_ceil(bytes.ok_or("rbd tells no size")?) }))
+        Ok(Some(VolumeInfo {
+            stage,
+            size: SizeMib::from_bytes_ceil(bytes.ok_or(HostError::NoSizeInOutput { program: "rbd" })?),
+        }))
     }
 
-    fn create(&self, size: SizeMib) -> GuestResult {
+    fn create(&self, size: SizeMib) -> HostResult {
         self.host.run_journalled(&["rbd", "create", "--size", &format!("{}M", size.0), &self.image])?;
         self.set_stage(VolumeStage::Allocated)
     }
 
-    fn set_stage(&self, stage: VolumeStage) -> GuestResult {
+    fn set_stage(&self, stage: VolumeStage) -> HostResult {
         self.host.run_journalled(&["rbd", "image-meta", "set", &self.image, "hafen", &self.host.stage_marker(stage)])
     }
 
-    fn extend(&self, size: SizeMib) -> GuestResult {
+    fn extend(&self, size: SizeMib) -> HostResult {
         self.host.run_journalled(&["rbd", "resize", "--no-progress", "--size", &format!("{}M", size.0), &self.image])
     }
 
-    fn remove(&self) -> GuestResult {
-        // If this takes too long, the next round goes on with it.
+    fn remove(&self) -> HostResult {
+        // If this times out, the next reconciliation continues the removal.
         self.host.run_journalled(&["rbd", "remove", "--no-progress", &self.image])
     }
 }

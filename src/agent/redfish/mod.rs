@@ -10,13 +10,15 @@
 //! the system was off already. Every request and every wait ends with the time-out of the request. The client follows no
 //! redirect or address to another host, because it would send them the password.
 //!
-//! Errors are texts for operators: they appear in the fencing attempt and in `status`. They never contain the password.
+//! The password is removed from every error message, in case the BMC repeats it.
 
+mod error;
 pub(crate) mod tls;
 
 use super::fence::{FenceAgentAction, FenceAgentRequest, FenceReading};
 use super::ocf::redact;
 use super::secrets::{DecryptedSecrets, values_to_redact};
+use error::{BmcMessage, ConfigError, PermanentError, RedfishError, StatusError, TransientError};
 use hafen_model::{FencingDevice, NodeId};
 use reqwest::{Client, Method, StatusCode, Url};
 use serde_json::Value;
@@ -40,15 +42,13 @@ const MAX_BODY_BYTES: usize = 1 << 20;
 const MAX_ERROR_CHARS: usize = 200;
 /// How many redirects one request follows. BMCs send one for HTTPS, and one for a trailing slash.
 const MAX_REDIRECTS: usize = 5;
-/// How many systems an error names.
-const MAX_NAMED_SYSTEMS: usize = 8;
 
 /// Carries out the request within its time-out. Also returns a log for the output, with one line per HTTP request.
 pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets) -> (FenceReading, String) {
     let redacted_values = values_to_redact(secrets);
     let mut bmc = match BmcClient::new(&request.device, &request.target, secrets, Instant::now() + request.timeout) {
         Ok(bmc) => bmc,
-        Err(reason) => return (FenceReading::Failed(reason), String::new()),
+        Err(error) => return (FenceReading::Failed(error.to_string()), String::new()),
     };
     let reading = match request.action {
         FenceAgentAction::Off => bmc.switch_power(Power::Off).await,
@@ -59,9 +59,7 @@ pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets)
     let reading = match reading {
         Ok(reading) => reading,
         Err(RedfishError::TimedOut) => FenceReading::TimedOut,
-        Err(RedfishError::Refused(reason) | RedfishError::Transient(reason)) => {
-            FenceReading::Failed(redact(reason, &redacted_values))
-        }
+        Err(error) => FenceReading::Failed(redact(error.to_string(), &redacted_values)),
     };
     (reading, redact(bmc.request_log, &redacted_values))
 }
@@ -73,12 +71,21 @@ enum Power {
 }
 
 impl Power {
+    /// The value of `ResetType` that requests this state.
     fn reset_type(self) -> &'static str {
         match self {
             Self::On => "On",
             Self::Off => "ForceOff",
         }
     }
+    /// The value of `PowerState` in this state.
+    fn power_state(self) -> &'static str {
+        match self {
+            Self::On => "On",
+            Self::Off => "Off",
+        }
+    }
+
     fn reading(self) -> FenceReading {
         match self {
             Self::On => FenceReading::PoweredOn,
@@ -87,16 +94,7 @@ impl Power {
     }
 }
 
-#[derive(Debug)]
-enum RedfishError {
-    /// The time-out of the whole request has passed.
-    TimedOut,
-    /// The BMC would give the same answer again.
-    Refused(String),
-    /// The problem may be temporary: no connection, or a busy BMC.
-    Transient(String),
-}
-
+/// The HTTP requests for one [`FenceAgentRequest`].
 struct BmcClient {
     client: Client,
     base_url: Url,
@@ -111,6 +109,7 @@ struct BmcClient {
 /// One system, as the BMC describes it.
 struct RedfishSystem {
     path: String,
+    name: Option<String>,
     power_state: String,
     /// The path to which a change of power is sent.
     reset_path: Option<String>,
@@ -124,20 +123,15 @@ impl BmcClient {
         target: &NodeId,
         secrets: &DecryptedSecrets,
         deadline: Instant,
-    ) -> Result<Self, String> {
-        let param = |name: &str| {
-            let configured = device.params.get(name).map(String::as_str);
-            configured.or_else(|| secrets.get(name).map(|secret| secret.as_str()))
-        };
-        let url = base_url(param("url"), param("ip"), param("ipport"))?;
-        let client = tls::build_client(param("ca"), param("insecure") == Some("true"))?;
+    ) -> Result<Self, ConfigError> {
+        let params = DeviceParams { device, secrets };
         // The node's entry in `targets` is more specific than the device's own parameter.
-        let system_selector = device.targets.get(target).map(String::as_str).or_else(|| param("system"));
+        let system_selector = device.targets.get(target).map(String::as_str).or(params.get("system"));
         Ok(Self {
-            client,
-            base_url: url,
-            user: param("username").unwrap_or_default().to_owned(),
-            password: param("password").unwrap_or_default().to_owned(),
+            base_url: base_url(params.get("url"), params.get("ip"), params.get("ipport"))?,
+            client: tls::build_client(params.get("ca"), params.get("insecure") == Some("true"))?,
+            user: params.get("username").unwrap_or_default().to_owned(),
+            password: params.get("password").unwrap_or_default().to_owned(),
             system_selector: system_selector.map(str::to_owned),
             retries: device.retries,
             deadline,
@@ -148,184 +142,141 @@ impl BmcClient {
     async fn read_power(&mut self) -> Result<FenceReading, RedfishError> {
         let system = self.find_system().await?;
         // All other states count as on: a machine that is going off may still write.
-        Ok(if system.power_state == "Off" { FenceReading::PoweredOff } else { FenceReading::PoweredOn })
+        Ok(if system.power_state == Power::Off.power_state() {
+            FenceReading::PoweredOff
+        } else {
+            FenceReading::PoweredOn
+        })
     }
 
-    /// Requests a change of power and reads the state until the change shows.
+    /// Changes the power state, and tries again after transient errors.
     async fn switch_power(&mut self, power: Power) -> Result<FenceReading, RedfishError> {
-        let mut tries_left = self.retries;
+        let mut retries_left = self.retries;
         loop {
-            let error = match self.try_switch_power(power).await {
-                Ok(true) => return Ok(power.reading()),
-                Ok(false) => RedfishError::Transient(format!(
-                    "`{}` was accepted, but the system does not read `{power:?}`",
-                    power.reset_type()
-                )),
-                Err(fatal @ (RedfishError::TimedOut | RedfishError::Refused(_))) => return Err(fatal),
-                Err(transient) => transient,
-            };
-            if tries_left == 0 {
-                return Err(error);
+            match self.try_switch_power(power).await {
+                Ok(()) => return Ok(power.reading()),
+                Err(RedfishError::Transient(_)) if retries_left > 0 => retries_left -= 1,
+                Err(error) => return Err(error),
             }
-            tries_left -= 1;
             self.sleep(RETRY_PAUSE).await?;
         }
     }
 
-    /// Sends one request for a change of power. Returns false if it showed no effect within [`POWER_CHANGE_TIMEOUT`].
-    async fn try_switch_power(&mut self, power: Power) -> Result<bool, RedfishError> {
-        let system = self.find_system().await?;
-        let reset_type = power.reset_type();
-        let Some(reset_path) = system.reset_path else {
-            return Err(RedfishError::Refused(format!("system `{}` offers no way to change its power", system.path)));
-        };
-        if !system.allowed_reset_types.is_empty()
-            && !system.allowed_reset_types.iter().any(|allowed_type| allowed_type == reset_type)
-        {
-            let allowed = system.allowed_reset_types.join(", ");
-            return Err(RedfishError::Refused(format!(
-                "system `{}` cannot do `{reset_type}`, only {allowed}",
-                system.path
-            )));
+    /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`] has
+    /// passed.
+    async fn try_switch_power(&mut self, power: Power) -> Result<(), RedfishError> {
+        let RedfishSystem { path, reset_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
+        let Some(reset_path) = reset_path else { return Err(PermanentError::NoResetAction { path }.into()) };
+        if !allowed.is_empty() && !allowed.iter().any(|reset_type| reset_type == power.reset_type()) {
+            return Err(PermanentError::ResetTypeNotAllowed { path, power, allowed }.into());
         }
-        let body = serde_json::json!({ "ResetType": reset_type });
+        let body = serde_json::json!({ "ResetType": power.reset_type() });
         let refusal = match self.request_json(Method::POST, &reset_path, Some(&body)).await {
             Ok(_) => None,
             // Many BMCs refuse to switch off a system that is off already. The state that is read next decides.
-            Err(RedfishError::Refused(reason)) => Some(reason),
-            Err(other) => return Err(other),
+            Err(RedfishError::Permanent(refusal)) => Some(refusal),
+            Err(error) => return Err(error),
         };
         let deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         loop {
             // Read the same path again: a new search could find another system.
-            let state = self.system_at(&system.path).await?.power_state;
-            if state == format!("{power:?}") {
-                return Ok(true);
+            let state = self.read_system(&path).await?.power_state;
+            if state == power.power_state() {
+                return Ok(());
             }
-            if let Some(reason) = refusal {
-                return Err(RedfishError::Refused(format!(
-                    "`{reset_type}` was refused, and the system reads `{state}`: {reason}"
-                )));
+            if let Some(refusal) = refusal {
+                return Err(PermanentError::ResetRefused { power, state, cause: Box::new(refusal) }.into());
             }
             if Instant::now() >= deadline {
-                return Ok(false);
+                return Err(TransientError::ResetHadNoEffect(power).into());
             }
             self.sleep(POLL_INTERVAL).await?;
         }
     }
 
+    /// Finds the target's system by its path, id or name. Without any of these, the BMC must have only one system.
     async fn find_system(&mut self) -> Result<RedfishSystem, RedfishError> {
-        let system_selector = self.system_selector.clone();
-        match system_selector {
-            Some(path) if path.starts_with('/') => self.system_at(&path).await,
-            Some(name) => {
-                let system_paths = self.list_systems().await?;
-                match system_paths.iter().find(|path| system_id(path) == name) {
-                    Some(path) => self.system_at(path).await,
-                    None => self.find_by_name(&system_paths, &name).await,
-                }
-            }
-            None => match self.list_systems().await?.as_slice() {
-                [] => Err(RedfishError::Refused("the BMC lists no systems".into())),
-                [only_path] => self.system_at(only_path).await,
-                paths => Err(RedfishError::Refused(format!(
-                    "the BMC has {} systems, so `system` must name one: {}",
-                    paths.len(),
-                    format_system_ids(paths)
-                ))),
-            },
+        let Some(selector) = self.system_selector.clone() else {
+            let system_paths = self.list_systems().await?;
+            return match system_paths.len() {
+                0 => Err(PermanentError::NoSystems.into()),
+                1 => self.read_system(&system_paths[0]).await,
+                _ => Err(PermanentError::SeveralSystems { system_paths }.into()),
+            };
+        };
+        if selector.starts_with('/') {
+            return self.read_system(&selector).await;
         }
+        let system_paths = self.list_systems().await?;
+        if let Some(path) = system_paths.iter().find(|path| system_id(path) == selector) {
+            return self.read_system(path).await;
+        }
+        self.find_by_name(system_paths, selector).await
     }
 
     /// Finds a system by its `Name`, which is what people see. Fails if several systems have this name.
-    async fn find_by_name(&mut self, system_paths: &[String], name: &str) -> Result<RedfishSystem, RedfishError> {
+    async fn find_by_name(&mut self, system_paths: Vec<String>, name: String) -> Result<RedfishSystem, RedfishError> {
         let mut matches = Vec::new();
-        for path in system_paths {
-            let (system, json) = self.read_system(path).await?;
-            if json.get("Name").and_then(Value::as_str) == Some(name) {
+        for path in &system_paths {
+            let system = self.read_system(path).await?;
+            if system.name.as_ref() == Some(&name) {
                 matches.push(system);
             }
         }
-        match (matches.pop(), matches.is_empty()) {
-            (Some(system), true) => Ok(system),
-            (Some(_), false) => {
-                Err(RedfishError::Refused(format!("several systems are called `{name}`: name one by its id")))
-            }
-            (None, _) => Err(RedfishError::Refused(format!(
-                "there is no system `{name}`; the BMC has {}",
-                format_system_ids(system_paths)
-            ))),
+        if matches.len() > 1 {
+            return Err(PermanentError::AmbiguousName { name }.into());
         }
+        Ok(matches.pop().ok_or(PermanentError::NoSystemNamed { name, system_paths })?)
     }
 
+    /// The paths of all systems of the BMC.
     async fn list_systems(&mut self) -> Result<Vec<String>, RedfishError> {
         let response = self.request_json(Method::GET, "/redfish/v1/Systems", None).await?;
-        let members = response.get("Members").and_then(Value::as_array);
-        let Some(members) = members else {
-            return Err(RedfishError::Refused("its answer is no list of systems: is this a Redfish service?".into()));
-        };
-        let path = |member: &Value| member.get("@odata.id").and_then(Value::as_str).map(str::to_owned);
-        Ok(members.iter().filter_map(path).collect())
+        let members = response["Members"].as_array().ok_or(PermanentError::NotRedfish)?;
+        Ok(members.iter().filter_map(|member| member["@odata.id"].as_str()).map(str::to_owned).collect())
     }
 
-    async fn system_at(&mut self, path: &str) -> Result<RedfishSystem, RedfishError> {
-        Ok(self.read_system(path).await?.0)
-    }
-
-    async fn read_system(&mut self, path: &str) -> Result<(RedfishSystem, Value), RedfishError> {
+    async fn read_system(&mut self, path: &str) -> Result<RedfishSystem, RedfishError> {
         let json = match self.request_json(Method::GET, path, None).await {
-            Err(RedfishError::Refused(reason)) if reason.starts_with("404") => {
-                let system_paths = Box::pin(self.list_systems()).await?;
-                return Err(RedfishError::Refused(format!(
-                    "there is no system at `{path}`; the BMC has {}",
-                    format_system_ids(&system_paths)
-                )));
+            Err(RedfishError::Permanent(PermanentError::Status(error))) if error.status == StatusCode::NOT_FOUND => {
+                let system_paths = self.list_systems().await?;
+                return Err(PermanentError::NoSystemAt { path: path.to_owned(), system_paths }.into());
             }
-            other => other?,
+            result => result?,
         };
-        let Some(state) = json.get("PowerState").and_then(Value::as_str).map(str::to_owned) else {
-            return Err(RedfishError::Transient(format!("system `{path}` does not say whether it is on")));
+        let Some(power_state) = json["PowerState"].as_str() else {
+            return Err(TransientError::NoPowerState { path: path.to_owned() }.into());
         };
-        let reset = json.pointer("/Actions/#ComputerSystem.Reset");
-        let target = reset.and_then(|reset| reset.get("target")).and_then(Value::as_str);
-        let allowed = reset.and_then(|reset| reset.get("ResetType@Redfish.AllowableValues")).and_then(Value::as_array);
-        let allowed = allowed.into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect();
-        Ok((
-            RedfishSystem {
-                path: path.to_owned(),
-                power_state: state,
-                reset_path: target.map(str::to_owned),
-                allowed_reset_types: allowed,
-            },
-            json,
-        ))
+        let reset = &json["Actions"]["#ComputerSystem.Reset"];
+        let allowed_reset_types = reset["ResetType@Redfish.AllowableValues"].as_array().into_iter().flatten();
+        Ok(RedfishSystem {
+            path: path.to_owned(),
+            name: json["Name"].as_str().map(str::to_owned),
+            power_state: power_state.to_owned(),
+            reset_path: reset["target"].as_str().map(str::to_owned),
+            allowed_reset_types: allowed_reset_types.filter_map(Value::as_str).map(str::to_owned).collect(),
+        })
     }
 
     /// Sends one request. Returns the answer if the status is a success.
     async fn request_json(&mut self, method: Method, path: &str, body: Option<&Value>) -> Result<Value, RedfishError> {
         if !path.starts_with('/') || path.starts_with("//") {
-            return Err(RedfishError::Refused(format!("the BMC names `{path}`, which is not on itself")));
+            return Err(PermanentError::PathOnOtherHost { path: path.to_owned() }.into());
         }
-        let url = self.base_url.join(path).map_err(|error| RedfishError::Refused(format!("`{path}`: {error}")))?;
+        let url =
+            self.base_url.join(path).map_err(|cause| PermanentError::InvalidPath { path: path.to_owned(), cause })?;
         let BmcResponse { status, body, .. } = self.send_following_redirects(method, url, body).await?;
         let json = serde_json::from_slice::<Value>(&body).unwrap_or(Value::Null);
         if status.is_success() {
             return Ok(json);
         }
-        let detail = redfish_error_message(&json).map(|message| format!(": {message}")).unwrap_or_default();
-        let status_code = status.as_u16();
+        let message = BmcMessage(redfish_error_message(&json));
+        let path = path.to_owned();
         Err(match status {
-            StatusCode::UNAUTHORIZED => RedfishError::Refused(format!(
-                "401: the BMC refuses the user name or the password of `{}`{detail}",
-                self.user
-            )),
-            StatusCode::FORBIDDEN => {
-                RedfishError::Refused(format!("403: `{}` may not do this on the BMC{detail}", self.user))
-            }
-            _ if status.is_server_error() || matches!(status_code, 408 | 409 | 423 | 425 | 429) => {
-                RedfishError::Transient(format!("{status_code} for `{path}`{detail}"))
-            }
-            _ => RedfishError::Refused(format!("{status_code} for `{path}`{detail}")),
+            StatusCode::UNAUTHORIZED => PermanentError::Unauthorized { user: self.user.clone(), message }.into(),
+            StatusCode::FORBIDDEN => PermanentError::Forbidden { user: self.user.clone(), message }.into(),
+            _ if is_transient(status) => TransientError::Status(StatusError { status, path, message }).into(),
+            _ => PermanentError::Status(StatusError { status, path, message }).into(),
         })
     }
 
@@ -340,20 +291,17 @@ impl BmcClient {
             let response = self.send(&method, &url, body).await?;
             let Some(location) = response.redirect.clone() else { return Ok(response) };
             if location.host() != url.host() || ![url.scheme(), "https"].contains(&location.scheme()) {
-                let location = location.origin().ascii_serialization();
-                return Err(RedfishError::Refused(format!(
-                    "the BMC redirects to {location}; if that may get the password, set `url` to it"
-                )));
+                return Err(
+                    PermanentError::RedirectToOtherHost { origin: location.origin().ascii_serialization() }.into()
+                );
             }
             if response.status == StatusCode::SEE_OTHER {
-                (method, body) = (Method::GET, None);
+                method = Method::GET;
+                body = None;
             }
             url = location;
         }
-        Err(RedfishError::Refused(format!(
-            "the BMC redirects more than {MAX_REDIRECTS} times, last to `{}`",
-            url.path()
-        )))
+        Err(PermanentError::TooManyRedirects { path: url.path().to_owned() }.into())
     }
 
     async fn send(&mut self, method: &Method, url: &Url, body: Option<&Value>) -> Result<BmcResponse, RedfishError> {
@@ -369,24 +317,22 @@ impl BmcClient {
         let message = response.as_ref().map_or_else(root_cause, |response| response.status.as_u16().to_string());
         // Writing to a String does not fail.
         let _ = writeln!(self.request_log, "{method} {}: {message}", url.path());
-        response.map_err(|error| match error.is_timeout() && self.time_left().is_err() {
-            true => RedfishError::TimedOut,
-            false => self.connection_error(&error),
-        })
+        response.map_err(|error| self.connection_error(&error))
     }
 
     fn connection_error(&self, error: &reqwest::Error) -> RedfishError {
-        let authority = self.base_url.authority();
-        let message = root_cause(error);
-        match error.is_timeout() {
-            true => RedfishError::Transient(format!("{authority} does not answer")),
-            false if tls::is_untrusted_certificate(error) => RedfishError::Refused(format!(
-                "the certificate of {authority} is not trusted ({message}); name its file in `ca`, or set `insecure: \"true\"`"
-            )),
-            false if tls::is_cipher_mismatch(error) => RedfishError::Refused(format!(
-                "{authority} offers only old ciphers or versions of TLS ({message}); update its firmware, or use `agent: fence_redfish`"
-            )),
-            false => RedfishError::Transient(format!("no connection to {authority}: {message}")),
+        let authority = self.base_url.authority().to_owned();
+        let cause = root_cause(error);
+        if error.is_timeout() && self.time_left().is_err() {
+            RedfishError::TimedOut
+        } else if error.is_timeout() {
+            TransientError::NoAnswer { authority }.into()
+        } else if tls::is_untrusted_certificate(error) {
+            PermanentError::UntrustedCertificate { authority, cause }.into()
+        } else if tls::is_cipher_mismatch(error) {
+            PermanentError::OldTls { authority, cause }.into()
+        } else {
+            TransientError::NoConnection { authority, cause }.into()
         }
     }
 
@@ -402,6 +348,34 @@ impl BmcClient {
     }
 }
 
+/// The parameters of a device. Each may also be given as a secret.
+struct DeviceParams<'a> {
+    device: &'a FencingDevice,
+    secrets: &'a DecryptedSecrets,
+}
+
+impl DeviceParams<'_> {
+    fn get(&self, name: &str) -> Option<&str> {
+        match self.device.params.get(name) {
+            Some(value) => Some(value),
+            None => self.secrets.get(name).map(|secret| secret.as_str()),
+        }
+    }
+}
+
+/// Whether the same request may get another status later.
+fn is_transient(status: StatusCode) -> bool {
+    status.is_server_error()
+        || matches!(
+            status,
+            StatusCode::REQUEST_TIMEOUT
+                | StatusCode::CONFLICT
+                | StatusCode::LOCKED
+                | StatusCode::TOO_EARLY
+                | StatusCode::TOO_MANY_REQUESTS
+        )
+}
+
 struct BmcResponse {
     status: StatusCode,
     redirect: Option<Url>,
@@ -411,8 +385,7 @@ struct BmcResponse {
 async fn send_and_read(request: reqwest::RequestBuilder) -> Result<BmcResponse, reqwest::Error> {
     let mut response = request.send().await?;
     let status = response.status();
-    let location = response.headers().get(reqwest::header::LOCATION).filter(|_| status.is_redirection());
-    let redirect = location.and_then(|header| response.url().join(header.to_str().ok()?).ok());
+    let redirect = redirect_target(&response);
     let mut body = Vec::new();
     while let Some(chunk) = response.chunk().await? {
         let remaining_capacity = MAX_BODY_BYTES - body.len();
@@ -425,8 +398,16 @@ async fn send_and_read(request: reqwest::RequestBuilder) -> Result<BmcResponse, 
     Ok(BmcResponse { status, redirect, body })
 }
 
+fn redirect_target(response: &reqwest::Response) -> Option<Url> {
+    if !response.status().is_redirection() {
+        return None;
+    }
+    let location = response.headers().get(reqwest::header::LOCATION)?.to_str().ok()?;
+    response.url().join(location).ok()
+}
+
 /// The BMC's address: `url`, or HTTPS to `ip`. Only scheme, host and port are used.
-fn base_url(url: Option<&str>, ip: Option<&str>, port: Option<&str>) -> Result<Url, String> {
+fn base_url(url: Option<&str>, ip: Option<&str>, port: Option<&str>) -> Result<Url, ConfigError> {
     let text = match (url, ip) {
         (Some(url), _) => url.to_owned(),
         (None, Some(ip)) => {
@@ -436,28 +417,17 @@ fn base_url(url: Option<&str>, ip: Option<&str>, port: Option<&str>) -> Result<U
             };
             format!("https://{host}{}", port.map(|port| format!(":{port}")).unwrap_or_default())
         }
-        (None, None) => return Err("neither `ip` nor `url` says where the BMC is".into()),
+        (None, None) => return Err(ConfigError::NoAddress),
     };
-    let parsed = Url::parse(&text).map_err(|error| format!("`{text}` is no address of a BMC: {error}"))?;
+    let parsed = Url::parse(&text).map_err(|cause| ConfigError::InvalidUrl { url: text.clone(), cause })?;
     match parsed.scheme() {
         "https" | "http" if parsed.has_host() => Ok(parsed),
-        _ => Err(format!("`{text}` is no address of a BMC: write `https://HOST`")),
+        _ => Err(ConfigError::NotHttp { url: text }),
     }
 }
 
 fn system_id(path: &str) -> &str {
     path.trim_end_matches('/').rsplit('/').next().unwrap_or(path)
-}
-
-fn format_system_ids(paths: &[String]) -> String {
-    let mut text = paths.iter().take(MAX_NAMED_SYSTEMS).map(|path| system_id(path)).collect::<Vec<_>>().join(", ");
-    if paths.is_empty() {
-        text = "none".into();
-    }
-    if paths.len() > MAX_NAMED_SYSTEMS {
-        let _ = write!(text, " and {} more", paths.len() - MAX_NAMED_SYSTEMS);
-    }
-    text
 }
 
 /// The message of a Redfish error (DSP0266, "Error responses"), as one short line.

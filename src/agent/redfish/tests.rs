@@ -320,9 +320,9 @@ fn the_base_url_is_built_from_url_or_ip_and_port() {
     assert_eq!(url_of(None, Some("192.0.2.7"), None).unwrap(), "https://192.0.2.7/");
     assert_eq!(url_of(None, Some("2001:db8::7"), Some("8443")).unwrap(), "https://[2001:db8::7]:8443/");
     assert_eq!(url_of(Some("http://bmc:8000/x"), None, None).unwrap(), "http://bmc:8000/x");
-    assert!(url_of(Some("ftp://bmc"), None, None).is_err());
-    assert!(url_of(None, Some("a b"), None).is_err());
-    assert!(url_of(None, None, None).is_err());
+    assert!(matches!(url_of(Some("ftp://bmc"), None, None), Err(ConfigError::NotHttp { .. })));
+    assert!(matches!(url_of(None, Some("a b"), None), Err(ConfigError::InvalidUrl { .. })));
+    assert!(matches!(url_of(None, None, None), Err(ConfigError::NoAddress)));
 }
 
 /// A server that redirects every request to the same path at `to`.

@@ -4,6 +4,7 @@
 //! of `ca` is trusted for any name. Any other certificate must be signed by one in that file, and be valid for the
 //! address in use.
 
+use super::error::{CertificateFileError, ConfigError};
 use reqwest::Client;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
@@ -20,7 +21,7 @@ use std::time::Duration;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Creates a client. Reads the file `ca` now.
-pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, String> {
+pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, ConfigError> {
     // reqwest's own verifier uses the default provider of the process. Installing it twice is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let mut builder = Client::builder()
@@ -29,15 +30,14 @@ pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, S
         .connect_timeout(CONNECT_TIMEOUT)
         // Use a new connection for each request: BMCs allow few connections, and some answer wrongly on a reused one.
         .pool_max_idle_per_host(0);
-    let trust = match (insecure, ca) {
-        (true, _) => Some(BmcTrust::AnyCertificate),
-        (false, Some(path)) => Some(BmcTrust::Certificates(read_certificates(path)?)),
-        (false, None) => None,
-    };
-    if let Some(trust) = trust {
-        builder = builder.tls_backend_preconfigured(tls_config(trust)?);
+    if insecure {
+        builder = builder.tls_backend_preconfigured(tls_config(BmcTrust::AnyCertificate)?);
+    } else if let Some(path) = ca {
+        let certificates =
+            read_certificates(path).map_err(|cause| ConfigError::ReadCertificates { path: path.to_owned(), cause })?;
+        builder = builder.tls_backend_preconfigured(tls_config(BmcTrust::Certificates(certificates))?);
     }
-    builder.build().map_err(|error| format!("failed to prepare TLS: {error}"))
+    builder.build().map_err(|error| ConfigError::Tls(error.into()))
 }
 
 /// Whether the error means that the server's certificate was not trusted.
@@ -69,19 +69,16 @@ fn tls_error(error: &reqwest::Error) -> Option<&rustls::Error> {
     None
 }
 
-fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, String> {
-    let read_error =
-        |error: &dyn std::fmt::Display| format!("failed to read certificates from `{path}` (`ca`): {error}");
-    let bytes = std::fs::read(path).map_err(|error| read_error(&error))?;
-    let certificates: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&bytes).collect();
-    match certificates {
-        Ok(certificates) if certificates.is_empty() => Err(read_error(&"there are none in PEM")),
-        Ok(certificates) => Ok(certificates),
-        Err(error) => Err(read_error(&error)),
+fn read_certificates(path: &str) -> Result<Vec<CertificateDer<'static>>, CertificateFileError> {
+    let bytes = std::fs::read(path)?;
+    let certificates = CertificateDer::pem_slice_iter(&bytes).collect::<Result<Vec<_>, _>>()?;
+    if certificates.is_empty() {
+        return Err(CertificateFileError::Empty);
     }
+    Ok(certificates)
 }
 
-fn tls_config(trust: BmcTrust) -> Result<ClientConfig, String> {
+fn tls_config(trust: BmcTrust) -> Result<ClientConfig, ConfigError> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut roots = RootCertStore::empty();
     if let BmcTrust::Certificates(certificates) = &trust {
@@ -91,7 +88,7 @@ fn tls_config(trust: BmcTrust) -> Result<ClientConfig, String> {
     }
     let verifier = BmcCertVerifier { trust, roots, provider: provider.clone() };
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.map_err(|error| format!("failed to prepare TLS: {error}"))?;
+    let builder = builder.map_err(|error| ConfigError::Tls(error.into()))?;
     Ok(builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier)).with_no_client_auth())
 }
 

@@ -1,18 +1,25 @@
-//! Actions of resources that have files, and the other work that files need.
+//! Runs the actions of resources that have files, and the jobs and checks of file sets.
 
+use super::locks::spawn_blocking_with_lock;
 use super::{ActionResult, AgentRunner, RunnerInner};
-use crate::files::{LocalMachine, failure_message, program_from_command};
-use crate::process;
-use hafen_files::{FileJobResult, FileSetProblem, Installer, Job, check_file_sets};
+use crate::command::{self, CommandFailure};
+use crate::files::LocalMachine;
+use hafen_files::{
+    FileError, FileJobResult, FileResult, FileSetProblem, InstalledFiles, Installer, Job, check_file_sets,
+};
 use hafen_model::{
-    ActionFiles, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId,
+    ActionFiles, ActionKind, AgentOutcome, AgentRequest, ExecStatus, FileSetId, FileSets, OnChange, ResourceId, Role,
     ServicePlacements,
 };
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The longest job, with the checks of all its documents. After that the node goes on with its other sets.
+/// The time-out of a job, including all of its checks. After that the node continues with its other sets.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
+
+#[derive(Debug, thiserror::Error)]
+#[error("the work on its files does not end")]
+struct FileWorkTimedOut;
 
 impl AgentRunner {
     /// The sets that earlier daemons have left on this node. Call it before the first job.
@@ -22,172 +29,203 @@ impl AgentRunner {
 
     pub async fn run_file_job(&self, job: Job) -> FileJobResult {
         let file_set = job.set.clone();
-        self.inner
-            .run_file_work(&file_set, JOB_TIMEOUT, move |machine| Ok(job.run(machine)))
-            .await
-            .unwrap_or_else(FileJobResult::failed)
+        let result = self.inner.run_file_work(&file_set, JOB_TIMEOUT, move |machine| Ok(job.run(machine))).await;
+        result.unwrap_or_else(|error| FileJobResult::failed(&error))
     }
 
-    /// Renders and checks sets, and changes nothing. None: that took longer than `time`.
+    /// Renders and checks sets, and changes nothing. None: `timeout` passed before any problem was found.
     pub async fn check_file_sets(
         &self,
         file_sets: Arc<FileSets>,
-        places: Arc<ServicePlacements>,
+        placements: Arc<ServicePlacements>,
         timeout: Duration,
     ) -> Option<Vec<FileSetProblem>> {
-        let (mut machine, node, started_at) =
-            (self.inner.machine.clone(), self.inner.config.node.clone(), Instant::now());
-        let work = move || check_file_sets(&mut machine, &file_sets, &node, &places, || started_at.elapsed() > timeout);
-        let results = tokio::task::spawn_blocking(work).await.ok()?;
-        (started_at.elapsed() <= timeout || !results.is_empty()).then_some(results)
+        let mut machine = self.inner.machine.clone();
+        let node = self.inner.config.node.clone();
+        let started_at = Instant::now();
+        let task = tokio::task::spawn_blocking(move || {
+            check_file_sets(&mut machine, &file_sets, &node, &placements, || started_at.elapsed() > timeout)
+        });
+        let problems = task.await.ok()?;
+        if problems.is_empty() && started_at.elapsed() > timeout {
+            return None;
+        }
+        Some(problems)
     }
 
-    /// Runs a `promoteIf`. None: it could not be run.
+    /// Runs a `promoteIf` command, and returns whether it allows the promotion. None: it could not be run.
     pub async fn run_promote_if(&self, resource: &ResourceId, command: &[String], timeout: Duration) -> Option<bool> {
-        let finished = process::run(program_from_command(command, timeout)).await;
-        finished.survivors.iter().for_each(|process| process.kill(nix::sys::signal::Signal::SIGKILL));
-        let may_promote = finished.status == ExecStatus::Exited(0);
-        if !may_promote {
-            tracing::info!(%resource, why = failure_message(finished.status, &self.inner.redact(resource, finished.output)), "promoteIf says no");
+        let finished = command::run(command::program(command, timeout)).await;
+        if finished.status == ExecStatus::Exited(0) {
+            return Some(true);
         }
-        (finished.status != ExecStatus::NotRun).then_some(may_promote)
+        let failure = CommandFailure::new(finished.status, &self.inner.redact(resource, finished.output));
+        tracing::info!(%resource, why = failure.to_string(), "promoteIf says no");
+        if finished.status == ExecStatus::NotRun { None } else { Some(false) }
     }
 }
 
 impl RunnerInner {
-    /// Works on a set. Work that hangs in the kernel keeps all later work on this set from beginning.
+    /// Runs work on a set on a thread that may block, after all earlier work on that set has ended.
     async fn run_file_work<T: Send + 'static>(
         &self,
         file_set: &FileSetId,
         timeout: Duration,
-        work: impl FnOnce(&mut LocalMachine) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
-        let file_set_lock = Arc::clone(
-            self.file_set_locks.lock().unwrap_or_else(PoisonError::into_inner).entry(file_set.clone()).or_default(),
-        );
+        work: impl FnOnce(&mut LocalMachine) -> FileResult<T> + Send + 'static,
+    ) -> FileResult<T> {
         let mut machine = self.machine.clone();
-        let work = async {
-            let lock_guard = file_set_lock.lock_owned().await;
-            tokio::task::spawn_blocking(move || (work(&mut machine), lock_guard).0)
-                .await
-                .map_err(|error| error.to_string())?
+        let locked_work = async {
+            let guard = self.file_set_locks.lock(file_set).await;
+            spawn_blocking_with_lock(Some(guard), move || work(&mut machine)).await
         };
-        tokio::time::timeout(timeout, work).await.unwrap_or_else(|_| Err("the work on its files does not end".into()))
+        match tokio::time::timeout(timeout, locked_work).await {
+            Ok(Ok(result)) => result,
+            Ok(Err(join_error)) => Err(FileError::host(join_error)),
+            Err(_) => Err(FileError::host(FileWorkTimedOut)),
+        }
     }
 
+    /// Runs work on the files of the resource that an action is about.
     async fn with_installer<T: Send + 'static>(
         &self,
         request: &AgentRequest,
-        work: impl FnOnce(Installer<'_, LocalMachine>) -> Result<T, String> + Send + 'static,
-    ) -> Result<T, String> {
+        work: impl FnOnce(Installer<'_, LocalMachine>) -> FileResult<T> + Send + 'static,
+    ) -> FileResult<T> {
         let file_set = FileSetId::from(&request.instance.resource);
         self.run_file_work(&file_set.clone(), request.timeout, move |machine| work(Installer::open(machine, file_set)?))
             .await
     }
 
+    /// Removes the secrets of a resource's files from a text.
     fn redact(&self, resource: &ResourceId, output: String) -> String {
         self.machine.store.records(&resource.into()).unwrap_or_default().ledger.redact(output)
     }
 
-    /// Puts the files in place and runs the action. If the service does not take new files, it gets the former ones.
-    pub(super) async fn run_with_files(&self, request: &AgentRequest, with_files: &ActionFiles) -> AgentOutcome {
-        let (started_at, resource) = (Instant::now(), &request.instance.resource);
-        let (mut with_files, mut is_fallback) = (with_files.clone(), false);
-        let result = loop {
-            let (kind, epoch, role, desired_files) = (request.kind, request.epoch, with_files.role, with_files.clone());
-            let installed = match self
-                .with_installer(request, move |mut installer| installer.install_for_action(kind, epoch, &desired_files))
-                .await
-            {
-                Ok(installed) => installed,
-                // A failed change of role ends in a stop, which needs no files.
-                Err(error) if is_fallback || matches!(kind, ActionKind::Promote | ActionKind::Demote) => {
-                    break ActionResult::new(ExecStatus::Exited(1), error);
-                }
-                Err(error) => break ActionResult::not_run(error),
-            };
-            if let Some(failure) = self.rejoin(request, with_files.rejoin.take()).await {
-                break failure;
+    /// Installs the files and runs the action. If it fails with new files, it is repeated with the previous ones.
+    pub(super) async fn run_with_files(&self, request: &AgentRequest, files: &ActionFiles) -> AgentOutcome {
+        let started_at = Instant::now();
+        let result = self.run_with_newest_files(request, files).await;
+        let output = self.redact(&request.instance.resource, result.output);
+        AgentOutcome { status: result.status, output, duration: started_at.elapsed() }
+    }
+
+    async fn run_with_newest_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
+        let installed = match self.install_files(request, files).await {
+            Ok(installed) => installed,
+            // A failed change of role ends in a stop, which needs no files.
+            Err(error) if matches!(request.kind, ActionKind::Promote | ActionKind::Demote) => {
+                return ActionResult::failed(error);
             }
-            let outcome = self.run(request.clone()).await;
-            if outcome.succeeded(kind) {
-                break match self
-                    .with_installer(request, move |mut installer| installer.confirm_loaded(installed, role))
-                    .await
-                {
-                    Ok(()) => ActionResult::new(outcome.status, outcome.output),
-                    Err(error) => ActionResult::new(ExecStatus::Exited(1), error),
-                };
-            }
-            if !self.try_fall_back(request, &with_files, &outcome).await || is_fallback {
-                let status = if is_fallback && outcome.status == ExecStatus::NotRun {
-                    ExecStatus::Failed
-                } else {
-                    outcome.status
-                };
-                break ActionResult::new(status, outcome.output);
-            }
-            is_fallback = true;
+            Err(error) => return ActionResult::not_run(error),
         };
-        AgentOutcome {
-            status: result.status,
-            output: self.redact(resource, result.output),
-            duration: started_at.elapsed(),
+        if let Some(command) = &files.rejoin
+            && let Err(failure) = self.rejoin(request, command).await
+        {
+            return failure;
+        }
+        let outcome = self.run(request.clone()).await;
+        if outcome.succeeded(request.kind) {
+            return self.confirm_files(request, installed, files.role, outcome).await;
+        }
+        if self.try_fall_back(request, files, &outcome).await {
+            return self.run_with_previous_files(request, files).await;
+        }
+        ActionResult::new(outcome.status, outcome.output)
+    }
+
+    /// The second attempt of an action. It never reports "not run", because the first attempt has run.
+    async fn run_with_previous_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
+        let installed = match self.install_files(request, files).await {
+            Ok(installed) => installed,
+            Err(error) => return ActionResult::failed(error),
+        };
+        let outcome = self.run(request.clone()).await;
+        if outcome.succeeded(request.kind) {
+            return self.confirm_files(request, installed, files.role, outcome).await;
+        }
+        // There is no third attempt. This only records that the new files were not the cause.
+        self.try_fall_back(request, files, &outcome).await;
+        let status = if outcome.status == ExecStatus::NotRun { ExecStatus::Failed } else { outcome.status };
+        ActionResult::new(status, outcome.output)
+    }
+
+    async fn install_files(&self, request: &AgentRequest, files: &ActionFiles) -> FileResult<InstalledFiles> {
+        let AgentRequest { kind, epoch, .. } = *request;
+        let files = files.clone();
+        self.with_installer(request, move |mut installer| installer.install_for_action(kind, epoch, &files)).await
+    }
+
+    /// Records that the service has loaded its files. The action counts as failed if that cannot be recorded.
+    async fn confirm_files(
+        &self,
+        request: &AgentRequest,
+        installed: InstalledFiles,
+        role: Role,
+        outcome: AgentOutcome,
+    ) -> ActionResult {
+        match self.with_installer(request, move |mut installer| installer.confirm_loaded(installed, role)).await {
+            Ok(()) => ActionResult::new(outcome.status, outcome.output),
+            Err(error) => ActionResult::failed(error),
         }
     }
 
-    /// Whether a failed action is to be repeated with the former files.
-    async fn try_fall_back(&self, request: &AgentRequest, with_files: &ActionFiles, outcome: &AgentOutcome) -> bool {
+    /// Records a failed action, and returns whether it is to be repeated with the previous files.
+    async fn try_fall_back(&self, request: &AgentRequest, files: &ActionFiles, outcome: &AgentOutcome) -> bool {
         let is_start = request.kind == ActionKind::Start;
-        if outcome.status == ExecStatus::NotRun || !(is_start || with_files.on_change.is_some()) {
+        let has_read_files = is_start || files.on_change.is_some();
+        if outcome.status == ExecStatus::NotRun || !has_read_files {
             return false;
         }
         let records = self.machine.store.records(&(&request.instance.resource).into());
-        if is_start
-            && records.is_ok_and(|records| records.ledger.is_on_trial())
-            && !self.stop(request).await.succeeded(ActionKind::Stop)
-        {
+        let is_on_trial = records.is_ok_and(|records| records.ledger.is_on_trial());
+        // A failed start may have left processes behind, which must be stopped before the files change.
+        if is_start && is_on_trial && !self.stop(request).await.succeeded(ActionKind::Stop) {
             return false;
         }
-        let error = failure_message(outcome.status, &outcome.output);
-        self.with_installer(request, move |mut installer| installer.fall_back(&error)).await.unwrap_or(false)
+        let reason = CommandFailure::new(outcome.status, &outcome.output).to_string();
+        self.with_installer(request, move |mut installer| installer.fall_back(&reason)).await.unwrap_or(false)
     }
 
+    /// Stops the instance that a request is about.
     async fn stop(&self, request: &AgentRequest) -> AgentOutcome {
         let stop_operation = request.definition.resource.operations.get(&hafen_model::OpName::Stop);
         let timeout = stop_operation.map_or(request.timeout, |operation| operation.timeout);
         self.run(AgentRequest { kind: ActionKind::Stop, timeout, files: None, ..request.clone() }).await
     }
 
-    /// Returns the failure, if there is one.
-    async fn rejoin(&self, request: &AgentRequest, command: Option<Vec<String>>) -> Option<ActionResult> {
-        let reaction = Some(OnChange::Command(command?));
+    /// Runs the `rejoin` command of a service, while the service is stopped.
+    async fn rejoin(&self, request: &AgentRequest, command: &[String]) -> Result<(), ActionResult> {
         // An earlier daemon may have started the service already.
         let mut outcome = self.stop(request).await;
         if outcome.succeeded(ActionKind::Stop) {
-            let files = request.files.clone().map(|with_files| ActionFiles { on_change: reaction, ..with_files });
+            // With an `onChange` command, `run` runs that command instead of the agent.
+            let on_change = Some(OnChange::Command(command.to_vec()));
+            let files = request.files.clone().map(|files| ActionFiles { on_change, ..files });
             outcome = self.run(AgentRequest { files, ..request.clone() }).await;
         }
-        let message =
-            || format!("{}\n`rejoin` fails: {}", outcome.output, failure_message(outcome.status, &outcome.output));
-        (outcome.status != ExecStatus::Exited(0)).then(|| ActionResult::new(outcome.status, message()))
+        if outcome.status == ExecStatus::Exited(0) {
+            return Ok(());
+        }
+        let failure = CommandFailure::new(outcome.status, &outcome.output);
+        Err(ActionResult::new(outcome.status, format!("{}\n`rejoin` fails: {failure}", outcome.output)))
     }
 
-    /// The result of a monitor that found a unit with roles running. It is promoted only in the run in which it took the
-    /// promoted files over: an upgrade of its package may have restarted it as a secondary.
+    /// The result of a monitor that has found a unit with roles running.
     pub(super) async fn unit_role_result(&self, resource: &ResourceId, unit: &str, output: String) -> ActionResult {
-        let promoted =
-            match self.machine.store.records(&resource.into()).map(|records| records.progress.promoted_invocation) {
-                Ok(None) => Ok(false),
-                Ok(promoted_invocation) => self
-                    .systemd
-                    .invocation_id(unit)
-                    .await
-                    .map(|current_invocation| current_invocation == promoted_invocation),
-                Err(error) => Err(error),
-            };
-        promoted.map_or_else(ActionResult::not_run, |promoted| {
-            ActionResult::new(ExecStatus::Exited(if promoted { 8 } else { 0 }), output)
-        })
+        match self.is_unit_promoted(resource, unit).await {
+            // OCF 1.1, exit status 8: running in the promoted role.
+            Ok(true) => ActionResult::new(ExecStatus::Exited(8), output),
+            Ok(false) => ActionResult::new(ExecStatus::Exited(0), output),
+            Err(error) => ActionResult::not_run(error),
+        }
+    }
+
+    /// A unit is promoted only in the invocation that loaded the promoted files: an upgrade of its package may have
+    /// restarted it as a secondary since.
+    async fn is_unit_promoted(&self, resource: &ResourceId, unit: &str) -> FileResult<bool> {
+        let records = self.machine.store.records(&resource.into()).map_err(FileError::host)?;
+        let Some(promoted_invocation) = records.progress.promoted_invocation else { return Ok(false) };
+        let current_invocation = self.systemd.invocation_id(unit).await.map_err(FileError::host)?;
+        Ok(current_invocation == Some(promoted_invocation))
     }
 }

@@ -9,60 +9,63 @@
 
 mod file_sets;
 mod guests;
+mod locks;
 
 use super::AgentError;
 use super::catalogue::Catalogue;
 use super::cgroup::Cgroups;
+use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport};
-use super::files::{self, FileSetStore, LocalMachine};
-use super::journal::{InterruptedOp, InterruptedOpFate, JournalledOp, OperationJournal, ProcessInfo};
+use super::files::{FileSetStore, LocalMachine};
+use super::journal::{InterruptedOp, InterruptedOpFate, Journal, JournalledOp, OperationJournal, ProcessInfo};
 use super::leftovers::LeftoverProcesses;
 use super::ocf::{self, OcfContext};
 use super::presence::AgentPresence;
 use super::process::{self, OutputCapture, Program};
-use super::secrets::{self, DecryptedSecrets};
-use super::systemd::Systemd;
+use super::secrets::{self, DecryptedSecrets, SecretError};
+use super::systemd::{ReloadMethod, Systemd};
 use crate::death_watch::{DeathWatches, ProcessDeath};
+use hafen_model::compat::THIS_NODE;
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
 };
+use locks::KeyedLocks;
 use nix::sys::signal::Signal;
-use std::collections::BTreeMap;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// Environment variable with the folder that holds `resource.d`, if it is not `/usr/lib/ocf`.
+/// Environment variable with the directory that holds `resource.d`, if it is not `/usr/lib/ocf`.
 pub const OCF_ROOT_VARIABLE: &str = "HAFEN_OCF_ROOT";
-/// Environment variable with the folders of fence agents, separated by colons, if they are not in `/usr/sbin`.
+/// Environment variable with the directories of fence agents, separated by colons, if they are not in `/usr/sbin`.
 pub const FENCE_DIRS_VARIABLE: &str = "HAFEN_FENCE_DIRS";
 
-/// The folders and files of this node.
+/// The directories and files of this node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunnerConfig {
     pub data_dir: PathBuf,
-    /// A folder that is emptied at boot. `RUN_DIR/resource-agents` is the scratch folder of OCF agents (`HA_RSCTMP`).
+    /// A directory that is emptied at boot. `RUN_DIR/resource-agents` is the scratch directory of OCF agents (`HA_RSCTMP`).
     pub run_dir: PathBuf,
     pub ocf_root: PathBuf,
-    /// The first folder in the agents' search path; see [`install_shims`](super::install_shims).
+    /// The first directory in the agents' search path; see [`install_shims`](super::install_shims).
     pub shim_dir: PathBuf,
     /// The daemon's socket, which the shims use.
     pub socket: PathBuf,
     pub node: NodeId,
-    /// The folder in cgroup v2 that holds one cgroup per instance. None: `hafen/KEY` at the root of the mount.
+    /// The directory in cgroup v2 that holds one cgroup per instance. None: `hafen/KEY` at the root of the mount.
     pub cgroup_dir: Option<PathBuf>,
     /// Set for every OCF agent. These variables override all others.
     pub extra_env: Vec<(String, String)>,
-    /// The folders of fence agents. The first folder that contains the agent is used.
+    /// The directories of fence agents. The first directory that contains the agent is used.
     pub fence_dirs: Vec<PathBuf>,
     /// The file with this node's keys, which open encrypted secrets.
     pub key_file: PathBuf,
 }
 
 impl RunnerConfig {
-    /// Debian's default folders, unless [`OCF_ROOT_VARIABLE`] or [`FENCE_DIRS_VARIABLE`] name others.
+    /// Debian's default directories, unless [`OCF_ROOT_VARIABLE`] or [`FENCE_DIRS_VARIABLE`] name others.
     pub fn new(data_dir: PathBuf, run_dir: PathBuf, node: NodeId) -> Self {
         Self {
             ocf_root: std::env::var_os(OCF_ROOT_VARIABLE).map_or_else(|| "/usr/lib/ocf".into(), PathBuf::from),
@@ -101,8 +104,8 @@ struct RunnerInner {
     presence: AgentPresence,
     machine: LocalMachine,
     guests: guests::GuestHosting,
-    /// One piece of work at a time for each set of files.
-    file_set_locks: std::sync::Mutex<BTreeMap<FileSetId, Arc<tokio::sync::Mutex<()>>>>,
+    /// Allows one operation at a time on each set of files.
+    file_set_locks: KeyedLocks<FileSetId>,
 }
 
 /// The result of one action.
@@ -118,10 +121,32 @@ impl ActionResult {
         Self { status, output, survivors: Vec::new() }
     }
 
+    /// The action failed outside of the agent. OCF 1.1, exit status 1: a generic error.
+    fn failed(error: impl std::fmt::Display) -> Self {
+        Self::new(ExecStatus::Exited(1), error.to_string())
+    }
+
     /// The action did not begin, for a reason that says nothing about the service.
     fn not_run(reason: impl std::fmt::Display) -> Self {
         Self::new(ExecStatus::NotRun, format!("not run: {reason}"))
     }
+}
+
+/// The secrets with which an action runs.
+#[derive(Default)]
+struct ActionSecrets {
+    decrypted: DecryptedSecrets,
+    /// A line for the output that says which secrets are missing, or empty.
+    warning: String,
+}
+
+/// Why an action lacks secrets.
+#[derive(Debug, thiserror::Error)]
+enum ActionSecretsError {
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Unavailable(Vec<SecretError>),
+    #[error(transparent)]
+    Task(#[from] tokio::task::JoinError),
 }
 
 impl AgentRunner {
@@ -134,14 +159,15 @@ impl AgentRunner {
         let journal_dir = config.data_dir.join("journal");
         let journal = OperationJournal::open(journal_dir.clone())
             .map_err(|source| AgentError::CreateDir { path: journal_dir, source })?;
-        let run_subdir = |name: &str| config.run_dir.join(name);
-        let create_dir_error = |path| move |source| AgentError::CreateDir { path, source };
         let boot_id = journal.boot_id().to_owned();
-        let leftovers = LeftoverProcesses::open(run_subdir("leftovers"), boot_id.clone(), &config.socket)
-            .map_err(create_dir_error(run_subdir("leftovers")))?;
-        let presence =
-            AgentPresence::open(run_subdir("agents"), boot_id).map_err(create_dir_error(run_subdir("agents")))?;
-        let (journal, systemd) = (Arc::new(journal), Arc::new(Systemd::new()));
+        let leftovers_dir = config.run_dir.join("leftovers");
+        let leftovers = LeftoverProcesses::open(leftovers_dir.clone(), boot_id.clone(), &config.socket)
+            .map_err(|source| AgentError::CreateDir { path: leftovers_dir, source })?;
+        let presence_dir = config.run_dir.join("agents");
+        let presence = AgentPresence::open(presence_dir.clone(), boot_id)
+            .map_err(|source| AgentError::CreateDir { path: presence_dir, source })?;
+        let journal = Arc::new(journal);
+        let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
         let inner = RunnerInner {
             machine: LocalMachine {
@@ -231,38 +257,27 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
+    /// Runs an action without installing files.
     async fn run(&self, request: AgentRequest) -> AgentOutcome {
         let started_at = Instant::now();
-        // `journalled`: the action gets a journal entry. `changes`: the action may end processes on purpose.
-        let (needs_journal, changes_service) = match request.kind {
-            ActionKind::Probe | ActionKind::Monitor => (false, false),
-            ActionKind::Notify => (true, false),
-            ActionKind::Start
-            | ActionKind::Stop
-            | ActionKind::Promote
-            | ActionKind::Demote
-            | ActionKind::MigrateTo
-            | ActionKind::MigrateFrom
-            | ActionKind::Reload => (true, true),
-        };
-        let was_watched = changes_service && self.watches.unwatch(&request.instance);
-        let agent = request.definition.resource.agent.clone();
+        let was_watched = changes_service(request.kind) && self.watches.unwatch(&request.instance);
+        let agent = &request.definition.resource.agent;
         let mut redacted_values = Vec::new();
         let on_change = request.files.as_ref().and_then(|files| files.on_change.as_ref());
-        let result = match (&agent, on_change) {
+        let result = match (agent, on_change) {
             (_, Some(OnChange::Command(command))) => {
-                self.run_program(&request, true, files::program_from_command(command, request.timeout)).await
+                self.run_program(&request, Journal::Write, command::program(command, request.timeout)).await
             }
             _ if agent.is_guest() => self.run_guest_action(&request).await,
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
-                Ok((secrets, missing_secrets_note)) => {
-                    redacted_values = secrets::values_to_redact(&secrets);
-                    let result = self.run_ocf(&request, provider, name, needs_journal, secrets).await;
-                    ActionResult { output: missing_secrets_note + &result.output, ..result }
+                Ok(ActionSecrets { decrypted, warning }) => {
+                    redacted_values = secrets::values_to_redact(&decrypted);
+                    let result = self.run_ocf(&request, provider, name, decrypted).await;
+                    ActionResult { output: warning + &result.output, ..result }
                 }
-                Err(reason) => ActionResult::not_run(reason),
+                Err(error) => ActionResult::not_run(error),
             },
-            (AgentRef::Systemd { unit }, _) => self.run_unit(&request, unit, on_change, needs_journal).await,
+            (AgentRef::Systemd { unit }, _) => self.run_unit(&request, unit, on_change).await,
             // The cluster never grants a claim for such an instance. A probe fails, which means that the state is
             // unknown.
             (AgentRef::Foreign { class, .. }, _) => {
@@ -270,12 +285,12 @@ impl RunnerInner {
                 ActionResult::new(ExecStatus::Failed, reason)
             }
         };
-        let (status, output) = self.handle_leftovers(&request, &agent, result, changes_service).await;
+        let (status, output) = self.handle_leftovers(&request, agent, result).await;
         redacted_values.extend(ocf::secret_values(&request.definition.resource.params));
         let outcome =
             AgentOutcome { status, output: ocf::redact(output, &redacted_values), duration: started_at.elapsed() };
-        if changes_service {
-            self.update_watch(&request, &agent, &outcome, was_watched);
+        if changes_service(request.kind) {
+            self.update_watch(&request, agent, &outcome, was_watched);
         }
         log_outcome(&request, &outcome);
         outcome
@@ -287,27 +302,21 @@ impl RunnerInner {
         request: &AgentRequest,
         agent: &AgentRef,
         result: ActionResult,
-        changes_service: bool,
     ) -> (ExecStatus, String) {
-        let ActionResult { status, mut output, survivors } = result;
-        if !changes_service {
+        let ActionResult { status, output, survivors } = result;
+        if !changes_service(request.kind) {
             // A probe, monitor or notification changes nothing, so its leftovers can be killed at once.
-            survivors.iter().for_each(|process| process.kill(Signal::SIGKILL));
+            for survivor in &survivors {
+                survivor.kill(Signal::SIGKILL);
+            }
         } else if !status.ended_by_itself() {
             self.leftovers.record(&request.instance, &survivors);
         }
-        let proves_stop = match request.kind {
-            ActionKind::Stop => status == ExecStatus::Exited(0),
-            ActionKind::Probe => request.epoch.is_some() && status == ExecStatus::Exited(7),
-            ActionKind::Start
-            | ActionKind::Monitor
-            | ActionKind::Promote
-            | ActionKind::Demote
-            | ActionKind::MigrateTo
-            | ActionKind::MigrateFrom
-            | ActionKind::Notify
-            | ActionKind::Reload => false,
-        };
+        let is_successful_stop = request.kind == ActionKind::Stop && status == ExecStatus::Exited(0);
+        // OCF 1.1, exit status 7: not running.
+        let is_found_stopped =
+            request.kind == ActionKind::Probe && request.epoch.is_some() && status == ExecStatus::Exited(7);
+        let proves_stop = is_successful_stop || is_found_stopped;
         if !proves_stop || !self.leftovers.has_record(&request.instance) {
             return (status, output);
         }
@@ -317,47 +326,35 @@ impl RunnerInner {
         };
         match self.leftovers.terminate(&request.instance, cgroup_dir.as_deref()).await {
             Ok(()) => (status, output),
-            Err(error) => {
-                output.push('\n');
-                output.push_str(&error);
-                (ExecStatus::Lingering, output)
-            }
+            Err(error) => (ExecStatus::Lingering, format!("{output}\n{error}")),
         }
     }
 
-    /// Opens the secrets of the agent. The text says which secrets could not be opened.
+    /// Decrypts the secrets of the agent.
     ///
     /// A probe and a stop run without the missing secrets, and most agents need no password for them. Otherwise a stop
     /// would fail before it was tried, which leads to fencing, and a node without the service's key could not report
     /// that the service does not run there.
-    async fn decrypt_secrets(&self, request: &AgentRequest) -> Result<(DecryptedSecrets, String), String> {
+    async fn decrypt_secrets(&self, request: &AgentRequest) -> Result<ActionSecrets, ActionSecretsError> {
         if request.definition.resource.secrets.is_empty() {
-            return Ok((DecryptedSecrets::new(), String::new()));
+            return Ok(ActionSecrets::default());
         }
-        let (definition, key_file) = (request.definition.clone(), self.config.key_file.clone());
-        let decrypt = move || secrets::decrypt_available(&definition.resource.secrets, &key_file);
-        let (decrypted, faults) = tokio::task::spawn_blocking(decrypt).await.map_err(|error| error.to_string())?;
-        if faults.is_empty() {
-            return Ok((decrypted, String::new()));
+        let definition = request.definition.clone();
+        let key_file = self.config.key_file.clone();
+        let (decrypted, errors) =
+            tokio::task::spawn_blocking(move || secrets::decrypt_available(&definition.resource.secrets, &key_file))
+                .await?;
+        if errors.is_empty() {
+            return Ok(ActionSecrets { decrypted, warning: String::new() });
         }
-        let faults = faults.join("; ");
-        match request.kind {
-            ActionKind::Probe | ActionKind::Stop => {
-                tracing::debug!(resource = %request.instance, op = %request.kind, faults, "run without its secrets");
-                Ok((decrypted, format!("(without its secrets: {faults})\n")))
-            }
-            ActionKind::Start
-            | ActionKind::Monitor
-            | ActionKind::Promote
-            | ActionKind::Demote
-            | ActionKind::MigrateTo
-            | ActionKind::MigrateFrom
-            | ActionKind::Notify
-            | ActionKind::Reload => {
-                tracing::warn!(resource = %request.instance, op = %request.kind, faults, "not run: no secrets");
-                Err(faults)
-            }
+        let error = ActionSecretsError::Unavailable(errors);
+        let faults = error.to_string();
+        if !matches!(request.kind, ActionKind::Probe | ActionKind::Stop) {
+            tracing::warn!(resource = %request.instance, op = %request.kind, faults, "not run: no secrets");
+            return Err(error);
         }
+        tracing::debug!(resource = %request.instance, op = %request.kind, faults, "run without its secrets");
+        Ok(ActionSecrets { decrypted, warning: format!("(without its secrets: {faults})\n") })
     }
 
     async fn run_ocf(
@@ -365,14 +362,13 @@ impl RunnerInner {
         request: &AgentRequest,
         provider: &str,
         name: &str,
-        needs_journal: bool,
         secrets: DecryptedSecrets,
     ) -> ActionResult {
         let path = self.config.ocf_root.join("resource.d").join(provider).join(name);
         let agent = format!("{provider}:{name}");
         if !path.is_file() {
             let status = self.presence.status_if_missing(&agent, request);
-            return ActionResult::new(status, format!("agent `{}` is not on this node", path.display()));
+            return ActionResult::new(status, format!("agent `{}` is not on {THIS_NODE}", path.display()));
         }
         let program = Program {
             path,
@@ -385,7 +381,7 @@ impl RunnerInner {
             journal_file: None,
             mount_namespace: None,
         };
-        let finished = self.run_program(request, needs_journal, program).await;
+        let finished = self.run_program(request, Journal::for_action(request.kind), program).await;
         let status = match finished.status {
             // The agent's interpreter is missing.
             ExecStatus::NotInstalled => self.presence.status_if_missing(&agent, request),
@@ -399,12 +395,11 @@ impl RunnerInner {
     }
 
     /// Runs the program of an action in the cgroup of its instance.
-    async fn run_program(&self, request: &AgentRequest, needs_journal: bool, program: Program) -> ActionResult {
+    async fn run_program(&self, request: &AgentRequest, journal: Journal, program: Program) -> ActionResult {
         let op = JournalledOp::Action { instance: request.instance.clone(), kind: request.kind, epoch: request.epoch };
-        let begin_result = if needs_journal { self.journal.begin(op).map(Some) } else { Ok(None) };
-        let (entry, journal_file) = match begin_result {
-            Ok(begin_result) => begin_result.unzip(),
-            Err(error) => return ActionResult::not_run(format!("failed to write the journal: {error}")),
+        let (entry, journal_file) = match self.journal.begin_if(journal, op) {
+            Ok(begun) => begun.unzip(),
+            Err(error) => return ActionResult::not_run(error),
         };
         let cgroup = self.cgroups.open_for_action(&request.instance, request.kind);
         let finished = process::run(Program { cgroup, journal_file, ..program }).await;
@@ -414,26 +409,20 @@ impl RunnerInner {
         ActionResult { status: finished.status, output: finished.output, survivors: finished.survivors }
     }
 
-    async fn run_unit(
-        &self,
-        request: &AgentRequest,
-        unit: &str,
-        on_change: Option<&OnChange>,
-        needs_journal: bool,
-    ) -> ActionResult {
+    async fn run_unit(&self, request: &AgentRequest, unit: &str, on_change: Option<&OnChange>) -> ActionResult {
         let op = JournalledOp::Unit {
             instance: request.instance.clone(),
             kind: request.kind,
             epoch: request.epoch,
             unit: unit.to_owned(),
         };
-        let begin_result = if needs_journal { self.journal.begin(op).map(Some) } else { Ok(None) };
-        let entry = match begin_result {
-            Ok(begin_result) => begin_result,
-            Err(error) => return ActionResult::not_run(format!("failed to write the journal: {error}")),
+        let entry = match self.journal.begin_if(Journal::for_action(request.kind), op) {
+            Ok(begun) => begun,
+            Err(error) => return ActionResult::not_run(error),
         };
         let (status, output) = match on_change {
-            Some(method) => self.systemd.reload_or_restart(unit, *method == OnChange::Reload, request.timeout).await,
+            Some(OnChange::Reload) => self.systemd.reload_or_restart(unit, ReloadMethod::Reload, request.timeout).await,
+            Some(_) => self.systemd.reload_or_restart(unit, ReloadMethod::Restart, request.timeout).await,
             None => self.systemd.run_action(request.kind, unit, request.timeout).await,
         };
         if let Some((entry, _)) = entry {
@@ -449,6 +438,7 @@ impl RunnerInner {
         ActionResult::new(status, output)
     }
 
+    /// Watches the instance again if it may still run after an action, and removes its cgroup after a stop.
     fn update_watch(&self, request: &AgentRequest, agent: &AgentRef, outcome: &AgentOutcome, was_watched: bool) {
         let succeeded = outcome.succeeded(request.kind);
         let is_running = match request.kind {
@@ -478,7 +468,9 @@ impl RunnerInner {
                 }
             }
             AgentRef::Systemd { unit } => {
-                let (systemd, unit, watched_instance) = (self.systemd.clone(), unit.clone(), instance.clone());
+                let systemd = Arc::clone(&self.systemd);
+                let unit = unit.clone();
+                let watched_instance = instance.clone();
                 self.watches
                     .watch_with(instance, |deaths| async move { systemd.watch(watched_instance, &unit, deaths).await });
             }
@@ -496,10 +488,26 @@ impl RunnerInner {
     }
 }
 
+/// Whether an action may start or end processes of the service on purpose.
+fn changes_service(kind: ActionKind) -> bool {
+    match kind {
+        ActionKind::Probe | ActionKind::Monitor | ActionKind::Notify => false,
+        ActionKind::Start
+        | ActionKind::Stop
+        | ActionKind::Promote
+        | ActionKind::Demote
+        | ActionKind::MigrateTo
+        | ActionKind::MigrateFrom
+        | ActionKind::Reload => true,
+    }
+}
+
 /// Logs one line per run. Monitors and probes are frequent, so they are logged at level `debug`.
 fn log_outcome(request: &AgentRequest, outcome: &AgentOutcome) {
-    let (resource, op) = (&request.instance, request.kind);
-    let (epoch, ms) = (request.epoch.map(|epoch| epoch.0), outcome.duration.as_millis() as u64);
+    let resource = &request.instance;
+    let op = request.kind;
+    let epoch = request.epoch.map(|epoch| epoch.0);
+    let ms = outcome.duration.as_millis() as u64;
     let rc = match outcome.status {
         ExecStatus::Exited(code) => code.to_string(),
         ExecStatus::TimedOut => "timed out".to_owned(),
@@ -508,15 +516,9 @@ fn log_outcome(request: &AgentRequest, outcome: &AgentOutcome) {
         ExecStatus::NotRun => "not run".to_owned(),
         ExecStatus::Lingering => "leftovers live on".to_owned(),
     };
-    match op {
-        ActionKind::Monitor | ActionKind::Probe => tracing::debug!(%resource, %op, epoch, rc, ms, "an agent ended"),
-        ActionKind::Start
-        | ActionKind::Stop
-        | ActionKind::Promote
-        | ActionKind::Demote
-        | ActionKind::MigrateTo
-        | ActionKind::MigrateFrom
-        | ActionKind::Notify
-        | ActionKind::Reload => tracing::info!(%resource, %op, epoch, rc, ms, "an agent ended"),
+    if matches!(op, ActionKind::Monitor | ActionKind::Probe) {
+        tracing::debug!(%resource, %op, epoch, rc, ms, "an agent ended");
+    } else {
+        tracing::info!(%resource, %op, epoch, rc, ms, "an agent ended");
     }
 }

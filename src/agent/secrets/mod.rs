@@ -7,18 +7,21 @@
 //! Invariants: a decrypted secret is never stored, logged or part of an error, and its memory is wiped when it is
 //! dropped. Sizes are limited, and so is the time. Passphrases are not supported, because they are slow by design.
 //!
-//! Not here: SOPS files (`sops`); removing secrets from the output of agents (`ocf::scrub`).
+//! Not here: SOPS files (`sops`); removing secrets from the output of agents (`ocf::redact`).
 
+mod error;
 pub(crate) mod sops;
+
+pub use error::{DecryptError, InvalidSecret, KeyError, KeyFileProblem, SecretError, SecretFileError, SopsValueError};
 
 use age::secrecy::ExposeSecret;
 use age::x25519::Identity;
 use hafen_fs::FileMode;
 use hafen_model::secrets::MAX_SECRET_BYTES;
-use hafen_model::{AgeSecret, SecretRef, SecretRefs};
+use hafen_model::{AgeSecret, SecretRef, SecretRefs, SopsSecret};
 use nix::unistd::Uid;
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
@@ -33,8 +36,6 @@ const MAX_KEY_FILE_BYTES: u64 = 64 * 1024;
 const MAX_KEYS: usize = 16;
 /// In a secret of several lines, each line of at least this length is also hidden by itself.
 const MIN_REDACTED_LINE_LENGTH: usize = 16;
-/// How many recipients an error names.
-const MAX_SHOWN_RECIPIENTS: usize = 4;
 
 /// The decrypted secrets, by parameter name.
 pub type DecryptedSecrets = BTreeMap<String, Zeroizing<String>>;
@@ -50,62 +51,18 @@ pub struct AgeKeys {
     identities: Vec<Identity>,
 }
 
-/// Why this node's keys cannot be used.
-#[derive(Debug, thiserror::Error)]
-pub enum KeyError {
-    #[error("this node has no key: there is no `{}`; `hafen keygen` makes one", .path.display())]
-    Missing { path: PathBuf },
-    #[error("failed to read `{}`", .path.display())]
-    Read { path: PathBuf, source: io::Error },
-    #[error("failed to write `{}`", .path.display())]
-    Write { path: PathBuf, source: io::Error },
-    #[error("`{}` {why}", .path.display())]
-    Unusable { path: PathBuf, why: String },
-}
-
 impl AgeKeys {
     /// Reads a file of age identities, as `age-keygen` and `hafen keygen` write it.
     ///
-    /// # Errors The file is missing; it does not belong to root or the present user; others may read it; or it contains
+    /// # Errors
+    ///
+    /// The file is missing; it does not belong to root or the current user; others may read it; or it contains
     /// something else.
     pub fn read(path: &Path) -> Result<Self, KeyError> {
-        let read_error = |source: io::Error| match source.kind() {
-            io::ErrorKind::NotFound => KeyError::Missing { path: path.to_owned() },
-            _ => KeyError::Read { path: path.to_owned(), source },
-        };
-        let unusable = |reason: &str| KeyError::Unusable { path: path.to_owned(), why: reason.to_owned() };
-        // Opening a pipe would block. A pipe is never a key file.
-        let file = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path).map_err(read_error)?;
-        let metadata = file.metadata().map_err(read_error)?;
-        if !metadata.is_file() {
-            return Err(unusable("is not a file"));
-        }
-        if metadata.mode() & 0o077 != 0 {
-            let reason = format!("may be read by others (mode {:04o}): `chmod 600` it", metadata.mode() & 0o7777);
-            return Err(unusable(&reason));
-        }
-        if metadata.uid() != 0 && metadata.uid() != Uid::effective().as_raw() {
-            return Err(unusable("is not root's: `chown root` it"));
-        }
-        if metadata.len() > MAX_KEY_FILE_BYTES {
-            return Err(unusable("is too large for a file of keys"));
-        }
-        let mut text = Zeroizing::new(String::new());
-        file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text).map_err(read_error)?;
-        let mut identities = Vec::new();
-        for (line, text) in text.lines().enumerate().map(|(line, text)| (line + 1, text.trim())) {
-            if text.is_empty() || text.starts_with('#') {
-                continue;
-            }
-            let identity =
-                text.parse().map_err(|_| unusable(&format!("has no age key of kind X25519 in line {line}")))?;
-            identities.push(identity);
-        }
-        match identities.len() {
-            0 => Err(unusable("has no key; `hafen keygen` makes one")),
-            1..=MAX_KEYS => Ok(Self { file: path.to_owned(), identities }),
-            _ => Err(unusable(&format!("has more than {MAX_KEYS} keys"))),
-        }
+        let text = read_key_file(path)?;
+        let identities =
+            parse_identities(&text).map_err(|problem| KeyError::Unusable { path: path.to_owned(), problem })?;
+        Ok(Self { file: path.to_owned(), identities })
     }
 
     /// The public keys of this node, the newest first. Encrypt for one of them so that this node can read the secret.
@@ -114,85 +71,124 @@ impl AgeKeys {
     }
 
     /// Decrypts an armored age file. None: it is not encrypted for this node.
-    ///
-    /// # Errors What is wrong with the file.
-    pub(super) fn decrypt(&self, armor: &str) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
-        let armored = age::armor::ArmoredReader::new(armor.as_bytes());
-        let decryptor = age::Decryptor::new_buffered(armored).map_err(|error| error.to_string())?;
+    pub(super) fn decrypt(&self, armor: &str) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
+        let decryptor = age::Decryptor::new_buffered(age::armor::ArmoredReader::new(armor.as_bytes()))?;
         if decryptor.is_scrypt() {
-            return Err("it is encrypted with a passphrase".to_owned());
+            return Err(DecryptError::Passphrase);
         }
         let keys = self.identities.iter().map(|identity| identity as &dyn age::Identity);
         let reader = match decryptor.decrypt(keys) {
             Ok(reader) => reader,
             Err(age::DecryptError::NoMatchingKeys) => return Ok(None),
-            Err(error) => return Err(error.to_string()),
+            Err(error) => return Err(error.into()),
         };
-        // Reserve the largest size: a buffer that grows would leave copies of the secret in memory.
-        let mut plaintext = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
-        reader.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut plaintext).map_err(|error| error.to_string())?;
-        if plaintext.len() > MAX_SECRET_BYTES { Err(too_long_error()) } else { Ok(Some(plaintext)) }
+        let plaintext = read_limited(reader)?.ok_or(InvalidSecret::TooLong)?;
+        Ok(Some(plaintext))
     }
 
-    /// The error text for a secret that is encrypted for other nodes.
-    fn wrong_recipient_error(&self, recipients: &[&str]) -> String {
-        let shown = recipients[..recipients.len().min(MAX_SHOWN_RECIPIENTS)].join(", ");
-        let ellipsis = if recipients.len() > MAX_SHOWN_RECIPIENTS { ", …" } else { "" };
-        let own_recipients = self.recipients().join(", ");
-        format!(
-            "it is encrypted for {} other recipient(s) ({shown}{ellipsis}); this node's is {own_recipients} (`{}`)",
-            recipients.len(),
-            self.file.display()
-        )
+    fn wrong_recipient_error(&self, recipients: Vec<String>) -> DecryptError {
+        DecryptError::WrongRecipient { recipients, own_recipients: self.recipients(), key_file: self.file.clone() }
     }
 }
 
-/// Creates a key if there is none. With `another`, adds one more, which is used first from then on. Old keys are kept:
+fn read_key_file(path: &Path) -> Result<Zeroizing<String>, KeyError> {
+    // Without this flag, opening a pipe would block.
+    let opened = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
+    let file = opened.map_err(|source| key_read_error(path, source))?;
+    let metadata = file.metadata().map_err(|source| key_read_error(path, source))?;
+    check_key_file(&metadata).map_err(|problem| KeyError::Unusable { path: path.to_owned(), problem })?;
+    let mut text = Zeroizing::new(String::new());
+    file.take(MAX_KEY_FILE_BYTES).read_to_string(&mut text).map_err(|source| key_read_error(path, source))?;
+    Ok(text)
+}
+
+fn key_read_error(path: &Path, source: io::Error) -> KeyError {
+    match source.kind() {
+        io::ErrorKind::NotFound => KeyError::Missing { path: path.to_owned() },
+        _ => KeyError::Read { path: path.to_owned(), source },
+    }
+}
+
+/// Checks the type, permissions, owner and size of a key file.
+fn check_key_file(metadata: &Metadata) -> Result<(), KeyFileProblem> {
+    if !metadata.is_file() {
+        return Err(KeyFileProblem::NotAFile);
+    }
+    if metadata.mode() & 0o077 != 0 {
+        return Err(KeyFileProblem::ReadableByOthers { mode: metadata.mode() & 0o7777 });
+    }
+    if metadata.uid() != 0 && metadata.uid() != Uid::effective().as_raw() {
+        return Err(KeyFileProblem::WrongOwner);
+    }
+    if metadata.len() > MAX_KEY_FILE_BYTES {
+        return Err(KeyFileProblem::TooLarge);
+    }
+    Ok(())
+}
+
+fn parse_identities(text: &str) -> Result<Vec<Identity>, KeyFileProblem> {
+    let mut identities = Vec::new();
+    for (index, line) in text.lines().map(str::trim).enumerate() {
+        if !line.is_empty() && !line.starts_with('#') {
+            identities.push(line.parse().map_err(|_| KeyFileProblem::InvalidKey { line: index + 1 })?);
+        }
+    }
+    match identities.len() {
+        0 => Err(KeyFileProblem::NoKey),
+        1..=MAX_KEYS => Ok(identities),
+        _ => Err(KeyFileProblem::TooManyKeys),
+    }
+}
+
+/// Creates a key if there is none. With `add_another`, adds one more, which is used first from then on. Old keys are kept:
 /// a service that was started with a secret for an old key must be stopped with it.
 ///
-/// # Errors The file cannot be read or written. An existing file is never lost.
+/// # Errors
+///
+/// The file cannot be read or written. An existing file is never lost.
 pub fn generate_key(path: &Path, add_another: bool) -> Result<AgeKeys, KeyError> {
     match AgeKeys::read(path) {
         Ok(keys) if !add_another => return Ok(keys),
         Ok(_) | Err(KeyError::Missing { .. }) => {}
         Err(error) => return Err(error),
     }
-    let write_error = |source| KeyError::Write { path: path.to_owned(), source };
-    let identity = Identity::generate();
-    let mut text = Zeroizing::new(format!(
-        "# public key: {}\n{}\n",
-        identity.to_public(),
-        Zeroizing::new(identity.to_string().expose_secret().to_owned()).as_str()
-    ));
-    match File::open(path) {
-        Ok(mut old_file) => _ = old_file.read_to_string(&mut text).map_err(write_error)?,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-        Err(error) => return Err(write_error(error)),
-    }
-    if let Some(dir) = path.parent() {
-        std::fs::create_dir_all(dir).map_err(write_error)?;
-    }
-    hafen_fs::replace(path, text.as_bytes(), FileMode::PRIVATE).map_err(write_error)?;
+    prepend_new_key(path).map_err(|source| KeyError::Write { path: path.to_owned(), source })?;
     AgeKeys::read(path)
 }
 
-/// Opens all of these secrets.
-///
-/// # Errors Which secret cannot be opened, and why.
-pub fn decrypt_all(secrets: &SecretRefs, key_file: &Path) -> Result<DecryptedSecrets, String> {
-    let mut keys = None;
-    secrets
-        .iter()
-        .map(|(name, secret)| Ok((name.clone(), decrypt_secret(name, secret, key_file, &mut keys)?)))
-        .collect()
+fn prepend_new_key(path: &Path) -> io::Result<()> {
+    let identity = Identity::generate();
+    let secret_key = Zeroizing::new(identity.to_string().expose_secret().to_owned());
+    let mut text = Zeroizing::new(format!("# public key: {}\n{}\n", identity.to_public(), secret_key.as_str()));
+    if let Some(mut old_file) = crate::files::none_if_missing(File::open(path))? {
+        old_file.read_to_string(&mut text)?;
+    }
+    if let Some(dir) = path.parent() {
+        std::fs::create_dir_all(dir)?;
+    }
+    hafen_fs::replace(path, text.as_bytes(), FileMode::PRIVATE)
 }
 
-/// Opens the secrets that can be opened, and says why the others cannot.
-pub fn decrypt_available(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<String>) {
-    let (mut keys, mut decrypted, mut errors) = (None, DecryptedSecrets::new(), Vec::new());
+/// Reads or decrypts all of these secrets, and stops at the first error.
+pub fn decrypt_all(secrets: &SecretRefs, key_file: &Path) -> Result<DecryptedSecrets, SecretError> {
+    let mut reader = SecretReader { key_file, keys: None };
+    let mut decrypted = DecryptedSecrets::new();
     for (name, secret) in secrets {
-        match decrypt_secret(name, secret, key_file, &mut keys) {
-            Ok(text) => _ = decrypted.insert(name.clone(), text),
+        decrypted.insert(name.clone(), reader.read(name, secret)?);
+    }
+    Ok(decrypted)
+}
+
+/// Reads or decrypts as many of these secrets as possible, and returns the errors of the others.
+pub fn decrypt_available(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSecrets, Vec<SecretError>) {
+    let mut reader = SecretReader { key_file, keys: None };
+    let mut decrypted = DecryptedSecrets::new();
+    let mut errors = Vec::new();
+    for (name, secret) in secrets {
+        match reader.read(name, secret) {
+            Ok(text) => {
+                decrypted.insert(name.clone(), text);
+            }
             Err(error) => errors.push(error),
         }
     }
@@ -201,97 +197,97 @@ pub fn decrypt_available(secrets: &SecretRefs, key_file: &Path) -> (DecryptedSec
 
 /// The texts that output must not show: each secret, and each long line of a secret with several lines.
 pub(super) fn values_to_redact(decrypted: &DecryptedSecrets) -> Vec<Zeroizing<String>> {
-    let long_lines_of = |secret: &Zeroizing<String>| -> Vec<Zeroizing<String>> {
-        let long_lines =
-            secret.lines().filter(|line| line.len() >= MIN_REDACTED_LINE_LENGTH && *line != secret.as_str());
-        long_lines.map(|line| Zeroizing::new(line.to_owned())).collect()
-    };
-    decrypted.values().flat_map(|secret| [vec![secret.clone()], long_lines_of(secret)].concat()).collect()
-}
-
-/// Opens one secret. An empty one is missing: that is what a renewal on a full disk leaves behind.
-fn decrypt_secret(
-    name: &str,
-    secret: &SecretRef,
-    key_file: &Path,
-    keys: &mut Option<AgeKeys>,
-) -> Result<Zeroizing<String>, String> {
-    let text = secret_text(name, secret, key_file, keys)?;
-    if !text.trim().is_empty() {
-        return Ok(text);
+    let mut values = Vec::new();
+    for secret in decrypted.values() {
+        values.push(secret.clone());
+        for line in secret.lines() {
+            if line.len() >= MIN_REDACTED_LINE_LENGTH && line != secret.as_str() {
+                values.push(Zeroizing::new(line.to_owned()));
+            }
+        }
     }
-    Err(match secret {
-        SecretRef::File { file } => format!("failed to read secret `{name}` from `{file}`: the file is empty"),
-        SecretRef::Age(_) | SecretRef::Sops(_) => format!("secret `{name}` is empty"),
-    })
+    values
 }
 
-/// The text of a secret. `keys` are read when the first encrypted secret needs them.
-fn secret_text(
-    name: &str,
-    secret: &SecretRef,
-    key_file: &Path,
-    keys: &mut Option<AgeKeys>,
-) -> Result<Zeroizing<String>, String> {
-    let origin = match secret {
-        SecretRef::File { file } => {
-            return read_secret_file(Path::new(file))
-                .map_err(|error| format!("failed to read secret `{name}` from `{file}`: {error}"));
-        }
-        SecretRef::Age(age) => &age.at,
-        SecretRef::Sops(sops) => &sops.at,
-    };
-    let decrypt_error = |reason: String| format!("secret `{name}` ({origin}) cannot be opened: {reason}");
-    let keys = match keys {
-        Some(keys) => keys,
-        None => keys.insert(AgeKeys::read(key_file).map_err(|error| decrypt_error(error_chain(&error)))?),
-    };
-    let plaintext = match secret {
-        SecretRef::Age(AgeSecret { armor, recipients, .. }) => {
-            let recipients: Vec<&str> = recipients.iter().map(String::as_str).collect();
-            keys.decrypt(armor).and_then(|plaintext| plaintext.ok_or_else(|| keys.wrong_recipient_error(&recipients)))
-        }
-        SecretRef::Sops(sops) => match &sops.document {
-            None => Err("its file was left out of this copy".to_owned()),
-            Some(document) => sops::decrypt_value(document, &sops.key, keys).and_then(|plaintext| {
-                let recipients: Vec<&str> =
-                    document.recipients.iter().map(|recipient| recipient.recipient.as_str()).collect();
-                plaintext.ok_or_else(|| keys.wrong_recipient_error(&recipients))
-            }),
-        },
-        // Already handled above.
-        SecretRef::File { .. } => Err("it is a file".to_owned()),
-    };
-    decode_text(&plaintext.map_err(decrypt_error)?).map_err(decrypt_error)
+/// Reads secrets. It reads the keys only when the first encrypted secret needs them, because a node need not have any.
+struct SecretReader<'a> {
+    key_file: &'a Path,
+    keys: Option<AgeKeys>,
 }
 
-fn read_secret_file(path: &Path) -> io::Result<Zeroizing<String>> {
+impl SecretReader<'_> {
+    /// The text of a secret. An empty one is an error: that is what a renewal on a full disk leaves behind.
+    fn read(&mut self, name: &str, secret: &SecretRef) -> Result<Zeroizing<String>, SecretError> {
+        let name = name.to_owned();
+        let (origin, result) = match secret {
+            SecretRef::File { file } => {
+                return read_secret_file(Path::new(file)).map_err(|cause| SecretError::ReadFile {
+                    name,
+                    file: file.clone(),
+                    cause,
+                });
+            }
+            SecretRef::Age(age) => (&age.at, self.decrypt_age(age)),
+            SecretRef::Sops(sops) => (&sops.at, self.decrypt_sops(sops)),
+        };
+        match result {
+            Ok(text) if text.trim().is_empty() => Err(SecretError::Empty { name }),
+            Ok(text) => Ok(text),
+            Err(cause) => Err(SecretError::Decrypt { name, origin: origin.clone(), cause: Box::new(cause) }),
+        }
+    }
+
+    fn decrypt_age(&mut self, secret: &AgeSecret) -> Result<Zeroizing<String>, DecryptError> {
+        let keys = self.keys()?;
+        let Some(plaintext) = keys.decrypt(&secret.armor)? else {
+            return Err(keys.wrong_recipient_error(secret.recipients.clone()));
+        };
+        Ok(decode_text(&plaintext)?)
+    }
+
+    fn decrypt_sops(&mut self, secret: &SopsSecret) -> Result<Zeroizing<String>, DecryptError> {
+        let keys = self.keys()?;
+        let document = secret.document.as_ref().ok_or(DecryptError::DocumentOmitted)?;
+        let Some(plaintext) = sops::decrypt_value(document, &secret.key, keys)? else {
+            let recipients = document.recipients.iter().map(|entry| entry.recipient.clone()).collect();
+            return Err(keys.wrong_recipient_error(recipients));
+        };
+        Ok(decode_text(&plaintext)?)
+    }
+
+    fn keys(&mut self) -> Result<&AgeKeys, KeyError> {
+        let keys = match self.keys.take() {
+            Some(keys) => keys,
+            None => AgeKeys::read(self.key_file)?,
+        };
+        Ok(self.keys.insert(keys))
+    }
+}
+
+fn read_secret_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
+    let bytes = read_limited(File::open(path)?)?.ok_or(InvalidSecret::TooLong)?;
+    let text = decode_text(&bytes)?;
+    if text.trim().is_empty() {
+        return Err(SecretFileError::Empty);
+    }
+    Ok(text)
+}
+
+/// Reads the bytes of a secret. None: there are more than [`MAX_SECRET_BYTES`].
+fn read_limited(reader: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
+    // Reserve the largest size: a buffer that grows would leave copies of the secret in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
-    File::open(path)?.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut bytes)?;
-    if bytes.len() > MAX_SECRET_BYTES {
-        return Err(io::Error::other(too_long_error()));
-    }
-    decode_text(&bytes).map_err(io::Error::other)
+    reader.take(MAX_SECRET_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+    Ok(if bytes.len() > MAX_SECRET_BYTES { None } else { Some(bytes) })
 }
 
-fn too_long_error() -> String {
-    format!("it is longer than {} KiB", MAX_SECRET_BYTES / 1024)
-}
-
-/// Removes line breaks at the end: editors add them, and they are not part of the secret.
-fn decode_text(bytes: &[u8]) -> Result<Zeroizing<String>, String> {
-    let text = std::str::from_utf8(bytes).map_err(|_| "it is no text (UTF-8)".to_owned())?;
+/// Converts a secret to text, without line breaks at the end: editors add them, and they are not part of the secret.
+fn decode_text(bytes: &[u8]) -> Result<Zeroizing<String>, InvalidSecret> {
+    let text = std::str::from_utf8(bytes).map_err(|_| InvalidSecret::NotUtf8)?;
     if text.contains('\0') {
-        return Err("it has a zero byte, which no agent can be given".to_owned());
+        return Err(InvalidSecret::ZeroByte);
     }
     Ok(Zeroizing::new(text.trim_end_matches(['\n', '\r']).to_owned()))
-}
-
-fn error_chain(error: &KeyError) -> String {
-    match std::error::Error::source(error) {
-        Some(source) => format!("{error}: {source}"),
-        None => error.to_string(),
-    }
 }
 
 #[cfg(test)]

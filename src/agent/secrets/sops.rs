@@ -7,7 +7,7 @@
 //!
 //! Invariant: if the authentication code does not match, no value of the file is returned.
 
-use super::AgeKeys;
+use super::{AgeKeys, DecryptError, SopsValueError};
 use aes_gcm::aead::consts::U32;
 use aes_gcm::aead::{AeadInPlace, KeyInit};
 use aes_gcm::aes::Aes256;
@@ -29,15 +29,13 @@ const TAG_BYTES: usize = 16;
 const MAC_ONLY_ENCRYPTED_SEED: &[u8] = b"sops";
 
 /// The value under this key. None: the file is not encrypted for this node.
-///
-/// # Errors What is wrong with the file.
 pub(crate) fn decrypt_value(
     document: &SopsDocument,
     key: &str,
     keys: &AgeKeys,
-) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
     let Some(data_key) = decrypt_data_key(document, keys)? else { return Ok(None) };
-    let cipher = Cipher::new_from_slice(&data_key).map_err(|_| "its data key has a wrong length".to_owned())?;
+    let cipher = Cipher::new_from_slice(&data_key).map_err(|_| DecryptError::DataKeyLength)?;
     let mut mac = Sha512::new();
     if document.mac_only_encrypted {
         mac.update(Sha256::digest(MAC_ONLY_ENCRYPTED_SEED));
@@ -49,7 +47,7 @@ pub(crate) fn decrypt_value(
             SopsText::Clear(_) => {}
             SopsText::Sealed(text) => {
                 let plaintext = decrypt(&cipher, text, &value.associated_data)
-                    .map_err(|error| format!("`{}`: {error}", value.key))?;
+                    .map_err(|cause| DecryptError::Value { key: value.key.clone(), cause })?;
                 mac.update(&*plaintext);
                 if value.key == key {
                     requested_value = Some(plaintext);
@@ -57,27 +55,28 @@ pub(crate) fn decrypt_value(
             }
         }
     }
-    let stored_mac =
-        decrypt(&cipher, &document.mac, &document.last_modified).map_err(|error| format!("`sops.mac`: {error}"))?;
+    let stored_mac = decrypt(&cipher, &document.mac, &document.last_modified)
+        .map_err(|cause| DecryptError::Value { key: "sops.mac".to_owned(), cause })?;
     let mut computed_mac = String::new();
     for byte in mac.finalize() {
         // Writing to a String does not fail.
         let _ = write!(computed_mac, "{byte:02X}");
     }
     if *stored_mac != computed_mac.as_bytes() {
-        return Err("its authentication code does not fit: values were changed without `sops`".to_owned());
+        return Err(DecryptError::MacMismatch);
     }
-    requested_value.map(Some).ok_or_else(|| format!("it has no encrypted value `{key}`"))
+    requested_value.map(Some).ok_or_else(|| DecryptError::NoSuchValue { key: key.to_owned() })
 }
 
-fn decrypt_data_key(document: &SopsDocument, keys: &AgeKeys) -> Result<Option<Zeroizing<Vec<u8>>>, String> {
+fn decrypt_data_key(document: &SopsDocument, keys: &AgeKeys) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
     for recipient in &document.recipients {
-        match keys
-            .decrypt(&recipient.armor)
-            .map_err(|error| format!("its data key for {}: {error}", recipient.recipient))?
-        {
+        let data_key = keys.decrypt(&recipient.armor).map_err(|cause| DecryptError::DataKey {
+            recipient: recipient.recipient.clone(),
+            cause: Box::new(cause),
+        })?;
+        match data_key {
             Some(key) if key.len() == KEY_BYTES => return Ok(Some(key)),
-            Some(_) => return Err("its data key has a wrong length".to_owned()),
+            Some(_) => return Err(DecryptError::DataKeyLength),
             None => {}
         }
     }
@@ -85,17 +84,12 @@ fn decrypt_data_key(document: &SopsDocument, keys: &AgeKeys) -> Result<Option<Ze
 }
 
 /// Decrypts a text of the form `ENC[AES256_GCM,data:…,iv:…,tag:…,type:…]`.
-fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizing<Vec<u8>>, String> {
-    let decode_field = |name: &str| {
-        let fields = text.strip_prefix("ENC[AES256_GCM,")?.strip_suffix(']')?;
-        let encoded = fields.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix(':'))?;
-        STANDARD.decode(encoded).ok()
-    };
-    let (Some(data), Some(nonce), Some(tag)) = (decode_field("data"), decode_field("iv"), decode_field("tag")) else {
-        return Err("it is not as SOPS writes it".to_owned());
-    };
+fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizing<Vec<u8>>, SopsValueError> {
+    let data = decode_field(text, "data").ok_or(SopsValueError::Malformed)?;
+    let nonce = decode_field(text, "iv").ok_or(SopsValueError::Malformed)?;
+    let tag = decode_field(text, "tag").ok_or(SopsValueError::Malformed)?;
     if nonce.len() != NONCE_BYTES || tag.len() != TAG_BYTES {
-        return Err("its nonce or tag has a wrong length".to_owned());
+        return Err(SopsValueError::NonceOrTagLength);
     }
     let mut plaintext = Zeroizing::new(data);
     cipher
@@ -105,6 +99,13 @@ fn decrypt(cipher: &Cipher, text: &str, associated_data: &str) -> Result<Zeroizi
             &mut plaintext,
             Tag::from_slice(&tag),
         )
-        .map_err(|_| "it was changed, or moved from elsewhere".to_owned())?;
+        .map_err(|_| SopsValueError::NotAuthentic)?;
     Ok(plaintext)
+}
+
+/// One field of an encrypted value, decoded from Base64.
+fn decode_field(text: &str, name: &str) -> Option<Vec<u8>> {
+    let fields = text.strip_prefix("ENC[AES256_GCM,")?.strip_suffix(']')?;
+    let encoded = fields.split(',').find_map(|field| field.strip_prefix(name)?.strip_prefix(':'))?;
+    STANDARD.decode(encoded).ok()
 }

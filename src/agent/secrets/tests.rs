@@ -45,7 +45,12 @@ fn sops_secret(file: &str, text: &str, key: &str) -> SecretRefs {
     load_secrets(&format!("      sops: {{ file: {file}, key: {key} }}\n"), &[(file, text)])
 }
 
-fn decrypt_password(secrets: &SecretRefs) -> Result<String, String> {
+fn decrypt_cause(error: &SecretError) -> &DecryptError {
+    let SecretError::Decrypt { cause, .. } = error else { panic!("{error}") };
+    cause
+}
+
+fn decrypt_password(secrets: &SecretRefs) -> Result<String, SecretError> {
     let (_dir, path) = write_key_file(NODE_KEY, 0o600);
     decrypt_all(secrets, &path).map(|decrypted| decrypted["password"].to_string())
 }
@@ -53,7 +58,7 @@ fn decrypt_password(secrets: &SecretRefs) -> Result<String, String> {
 #[test]
 fn only_the_recipient_node_decrypts_an_age_secret() {
     assert_eq!(decrypt_password(&age_secret(ENCRYPTED_FOR_NODE)).unwrap(), "Pl4nted");
-    let error = decrypt_password(&age_secret(ENCRYPTED_FOR_OTHER)).unwrap_err();
+    let error = decrypt_password(&age_secret(ENCRYPTED_FOR_OTHER)).unwrap_err().to_string();
     for part in ["secret `password` (pdu.yaml:13:7)", "for 1 other recipient(s) (X25519)", NODE_RECIPIENT, "age.key"] {
         assert!(error.contains(part), "{part}: {error}");
     }
@@ -61,7 +66,7 @@ fn only_the_recipient_node_decrypts_an_age_secret() {
     let last = ENCRYPTED_FOR_NODE.lines().rev().nth(1).unwrap();
     let error =
         decrypt_password(&age_secret(&ENCRYPTED_FOR_NODE.replace(last, &last.replace("alvU", "alvV")))).unwrap_err();
-    assert!(error.contains("cannot be opened") && !error.contains("other recipient"), "{error}");
+    assert!(!matches!(decrypt_cause(&error), DecryptError::WrongRecipient { .. }), "{error}");
 }
 
 #[test]
@@ -79,12 +84,12 @@ fn sops_values_of_every_type_and_format_are_decrypted() {
         ("db.sops.json", json, "db.ratio", "1.5"),
         ("db.enc.yaml", mac_only, "db.password", "correct horse"),
     ] {
-        assert_eq!(decrypt_password(&sops_secret(file, text, key)).as_deref(), Ok(expected), "{file} {key}");
+        assert_eq!(decrypt_password(&sops_secret(file, text, key)).unwrap(), expected, "{file} {key}");
     }
 }
 
 /// Opens the same secret after `change` has modified its file.
-fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocument)) -> Result<String, String> {
+fn decrypt_after_change(text: &str, key: &str, change: impl FnOnce(&mut SopsDocument)) -> Result<String, SecretError> {
     let mut secrets = sops_secret("db.enc.yaml", text, key);
     let Some(SecretRef::Sops(SopsSecret { document, .. })) = secrets.get_mut("password") else { panic!() };
     change(Arc::make_mut(document.as_mut().unwrap()));
@@ -97,7 +102,7 @@ fn a_tampered_sops_file_reveals_no_value() {
     let value_index = |document: &SopsDocument, key: &str| {
         document.values.iter().position(|value| value.key == key).unwrap_or_else(|| panic!("{key}"))
     };
-    assert_eq!(decrypt_after_change(text, "db.password", |_| {}).as_deref(), Ok("correct horse"));
+    assert_eq!(decrypt_after_change(text, "db.password", |_| {}).unwrap(), "correct horse");
     type SopsTampering = fn(&mut SopsDocument, &dyn Fn(&SopsDocument, &str) -> usize);
     let changes: [(SopsTampering, &str); 7] = [
         (
@@ -137,7 +142,9 @@ fn a_tampered_sops_file_reveals_no_value() {
         ),
     ];
     for (change, expected) in changes {
-        let error = decrypt_after_change(text, "db.password", |document| change(document, &value_index)).unwrap_err();
+        let error = decrypt_after_change(text, "db.password", |document| change(document, &value_index))
+            .unwrap_err()
+            .to_string();
         assert!(error.contains(expected), "{expected}: {error}");
         assert!(!error.contains("horse") && !error.contains("3306"), "{error}");
     }
@@ -148,10 +155,10 @@ fn a_tampered_sops_file_reveals_no_value() {
         let size = value_index(document, "size_unencrypted");
         document.values[size].text = SopsText::Clear("17".into());
     };
-    assert_eq!(decrypt_after_change(mac_only, "db.password", change_clear_value).as_deref(), Ok("correct horse"));
+    assert_eq!(decrypt_after_change(mac_only, "db.password", change_clear_value).unwrap(), "correct horse");
     let error =
         decrypt_after_change(mac_only, "db.password", |document| document.mac_only_encrypted = false).unwrap_err();
-    assert!(error.contains("does not fit"), "{error}");
+    assert!(matches!(decrypt_cause(&error), DecryptError::MacMismatch), "{error}");
 }
 
 #[test]
@@ -172,7 +179,7 @@ fn keys_that_others_could_have_read_are_not_used() {
     }
     assert!(matches!(AgeKeys::read(Path::new("/nowhere/age.key")), Err(KeyError::Missing { .. })));
     assert!(matches!(AgeKeys::read(Path::new("/")), Err(KeyError::Unusable { .. })));
-    let error = decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err();
+    let error = decrypt_all(&age_secret(ENCRYPTED_FOR_NODE), Path::new("/nowhere/age.key")).unwrap_err().to_string();
     assert!(error.contains("this node has no key") && error.contains("hafen keygen"), "{error}");
 }
 
@@ -197,7 +204,7 @@ fn secret_files_are_limited_in_size_and_long_lines_are_redacted() {
     let (_dir, path) = write_key_file(&"x".repeat(MAX_SECRET_BYTES + 1), 0o600);
     let file = SecretRef::File { file: path.display().to_string() };
     let (decrypted, errors) = decrypt_available(&SecretRefs::from([("a".into(), file)]), &path);
-    assert!(decrypted.is_empty() && errors[0].contains("longer than 64 KiB"), "{errors:?}");
+    assert!(decrypted.is_empty() && errors[0].to_string().contains("longer than 64 KiB"), "{errors:?}");
     let key = "-----BEGIN KEY-----\nabc\nseveral words of it\n";
     let decrypted = DecryptedSecrets::from([("key".to_owned(), Zeroizing::new(key.to_owned()))]);
     let redacted_values = values_to_redact(&decrypted);
@@ -210,6 +217,6 @@ fn an_empty_secret_is_missing() {
     for text in ["", "\n"] {
         let (_dir, path) = write_key_file(text, 0o600);
         let error = decrypt_password(&load_secrets(&format!("      file: {}\n", path.display()), &[])).unwrap_err();
-        assert!(error.ends_with("the file is empty"), "{error}");
+        assert!(matches!(error, SecretError::ReadFile { cause: SecretFileError::Empty, .. }), "{error}");
     }
 }

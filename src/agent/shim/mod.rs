@@ -10,6 +10,7 @@
 //! called `master-INSTANCE`, as in Pacemaker.
 
 mod dampening;
+mod error;
 mod options;
 mod status;
 
@@ -17,9 +18,10 @@ pub use dampening::{DampenedWrite, Dampening};
 pub use status::{ShimClusterStatus, ShimInstance, ShimStatusQuery};
 
 use super::AgentError;
+use error::UsageError;
 use hafen_fs::FileMode;
 use hafen_model::{NodeId, ResourceId};
-use options::{ParsedOption, has_option, option_table_of, option_value, parse_options};
+use options::{OptionTable, ParsedOption, has_option, option_table_of, option_value, parse_options};
 use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -31,7 +33,7 @@ pub const TOOLS: [&str; 7] =
     ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
 /// `ocf_local_nodename` asks `crm_node` for the name of the node only if it finds this program.
 const PACEMAKERD_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
-/// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which is the folder of the shims.
+/// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which is the directory of the shims.
 const LINKED_SBIN_PROGRAMS: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
 /// Pacemaker's exit code for an object that does not exist (`CRM_EX_NOSUCH`).
 const EXIT_NO_SUCH_OBJECT: i32 = 105;
@@ -148,91 +150,114 @@ pub struct ShimOutput {
     pub exit_code: i32,
 }
 
+impl ShimOutput {
+    fn success(stdout: String) -> Self {
+        Self { stdout, ..Self::default() }
+    }
+
+    fn failure(exit_code: i32, message: &str) -> Self {
+        Self { stdout: String::new(), stderr: format!("{message}\n"), exit_code }
+    }
+}
+
 /// Reads the arguments of a tool. `instance` is `OCF_RESOURCE_INSTANCE` of the calling agent. If the arguments name no
 /// resource, its promotion score is used.
 pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimRequest {
     let Some(option_table) = option_table_of(tool) else {
-        return unsupported(format!("`{tool}` is not a tool that hafen stands in for"));
+        return ShimRequest::Unsupported { reason: format!("`{tool}` is not a tool that hafen stands in for") };
     };
-    let options = match parse_options(option_table, args) {
-        Ok(options) => options,
-        Err(reason) => return unsupported(format!("{tool}: {reason}")),
-    };
-    let call = match tool {
+    parse_call(tool, option_table, args, instance)
+        .unwrap_or_else(|error| ShimRequest::Unsupported { reason: format!("{tool}: {error}") })
+}
+
+fn parse_call(
+    tool: &str,
+    option_table: OptionTable,
+    args: &[String],
+    instance: Option<&str>,
+) -> Result<ShimRequest, UsageError> {
+    let options = parse_options(option_table, args)?;
+    match tool {
         "crm_node" => parse_crm_node(&options),
         "crm_resource" => parse_crm_resource(&options),
         "crm_mon" if has_option(&options, 'X') || option_value(&options, '=') == Some("xml") => {
             Ok(ShimRequest::Status(ShimStatusQuery::CrmMon))
         }
-        "crm_mon" => Err("only `--output-as=xml` is supported; people use `hafen status`".into()),
+        "crm_mon" => Err(UsageError::OutputFormat),
         "cibadmin" if has_option(&options, 'Q') => {
             ShimStatusQuery::from_xpath(option_value(&options, 'A')).map(ShimRequest::Status)
         }
-        "cibadmin" => Err("only `--query` is supported: the configuration is in git".into()),
+        "cibadmin" => Err(UsageError::CibChange),
         "attrd_updater" => parse_attribute_call(&options, AttributeTool::AttrdUpdater, instance),
         "crm_master" => parse_attribute_call(&options, AttributeTool::CrmMaster, instance),
         _ => parse_attribute_call(&options, AttributeTool::CrmAttribute, instance),
-    };
-    call.unwrap_or_else(|reason| unsupported(format!("{tool}: {reason}")))
+    }
 }
 
 /// The output of the tool for this call and answer.
 pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
-    let success = |stdout: String| ShimOutput { stdout, ..ShimOutput::default() };
-    let failure = |code, stderr: String| ShimOutput { stdout: String::new(), stderr: stderr + "\n", exit_code: code };
     match (call, response) {
-        (ShimRequest::Unsupported { reason }, _) => failure(EXIT_USAGE, reason.clone()),
-        (_, ShimResponse::Failed(reason)) => failure(EXIT_UNAVAILABLE, reason.clone()),
+        (ShimRequest::Unsupported { reason }, _) => ShimOutput::failure(EXIT_USAGE, reason),
+        (_, ShimResponse::Failed(reason)) => ShimOutput::failure(EXIT_UNAVAILABLE, reason),
         (ShimRequest::GetAttribute { owner, name, default, style }, ShimResponse::Value { node, value }) => {
             render_attribute(owner, name, value.as_ref().or(default.as_ref()), *style, node.as_ref())
         }
-        (ShimRequest::Status(query), ShimResponse::Status(status)) => {
-            status.render(query).map_or_else(|| failure(EXIT_NO_SUCH_OBJECT, "no such object".into()), success)
-        }
-        (_, ShimResponse::Done | ShimResponse::Status(_)) => success(String::new()),
-        (_, ShimResponse::Value { value, .. }) => success(value.clone().unwrap_or_default() + "\n"),
-        (_, ShimResponse::Name(name)) => success(format!("{name}\n")),
-        (_, ShimResponse::Number(number)) => success(format!("{number}\n")),
-        (_, ShimResponse::Quorate(quorate)) => success(format!("{}\n", u8::from(*quorate))),
+        (ShimRequest::Status(query), ShimResponse::Status(status)) => match status.render(query) {
+            Some(text) => ShimOutput::success(text),
+            None => ShimOutput::failure(EXIT_NO_SUCH_OBJECT, "no such object"),
+        },
+        (_, ShimResponse::Done | ShimResponse::Status(_)) => ShimOutput::success(String::new()),
+        (_, ShimResponse::Value { value, .. }) => ShimOutput::success(value.clone().unwrap_or_default() + "\n"),
+        (_, ShimResponse::Name(name)) => ShimOutput::success(format!("{name}\n")),
+        (_, ShimResponse::Number(number)) => ShimOutput::success(format!("{number}\n")),
+        (_, ShimResponse::Quorate(quorate)) => ShimOutput::success(format!("{}\n", u8::from(*quorate))),
         (ShimRequest::Partition, ShimResponse::Nodes(nodes)) => {
             let online = nodes.iter().filter(|node| node.online).map(|node| format!("{} ", node.name));
-            success(online.collect::<String>() + "\n")
+            ShimOutput::success(online.collect::<String>() + "\n")
         }
-        (_, ShimResponse::Nodes(nodes)) => {
-            let state = |node: &ShimNode| if node.online { "member" } else { "lost" };
-            success(nodes.iter().map(|node| format!("{} {} {}\n", node.number, node.name, state(node))).collect())
-        }
+        (_, ShimResponse::Nodes(nodes)) => ShimOutput::success(nodes.iter().map(member_line).collect()),
     }
 }
 
-/// Writes the tools into a folder that comes first in the agents' search path. Also adds links to programs that a few
-/// agents expect in the same folder. Replaces existing files of the tools' names.
+/// A line of `crm_node --list`.
+fn member_line(node: &ShimNode) -> String {
+    let state = if node.online { "member" } else { "lost" };
+    format!("{} {} {state}\n", node.number, node.name)
+}
+
+/// Writes the tools into a directory that comes first in the agents' search path. Also adds links to programs that a
+/// few agents expect in the same directory. Replaces existing files of the tools' names.
 pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentError> {
     fs::create_dir_all(shim_dir).map_err(|source| AgentError::CreateDir { path: shim_dir.into(), source })?;
     let binary = hafen_binary.display().to_string().replace('\'', r"'\''");
-    let tool_script = |tool| {
-        // Agents need the name of their node also while the daemon restarts.
-        let node_name_shortcut = "[ \"$*\" != -n ] || [ -z \"$HAFEN_NODE\" ] || { echo \"$HAFEN_NODE\"; exit; }\n";
-        let preamble = if tool == "crm_node" { node_name_shortcut } else { "" };
-        (tool, format!("#!/bin/sh\n{preamble}exec '{binary}' shim {tool} \"$@\"\n"))
-    };
-    let other_scripts = [
-        ("pacemakerd", PACEMAKERD_SCRIPT.to_owned()),
-        (super::guest::FENCE_PEER_HANDLER, super::guest::fence_peer_script(&binary)),
-    ];
-    for (tool, text) in TOOLS.into_iter().map(tool_script).chain(other_scripts) {
-        let path = shim_dir.join(tool);
-        // An agent may be running the old file, so it is not overwritten in place.
-        hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::EXECUTABLE)
-            .map_err(|source| AgentError::Write { path, source })?;
+    for tool in TOOLS {
+        write_script(shim_dir, tool, &tool_script(&binary, tool))?;
     }
+    write_script(shim_dir, "pacemakerd", PACEMAKERD_SCRIPT)?;
+    write_script(shim_dir, super::guest::FENCE_PEER_HANDLER, &super::guest::fence_peer_script(&binary))?;
     for name in LINKED_SBIN_PROGRAMS {
-        let (real_path, link) = (Path::new("/usr/sbin").join(name), shim_dir.join(name));
+        let real_path = Path::new("/usr/sbin").join(name);
+        let link = shim_dir.join(name);
         if real_path.exists() && !link.exists() {
             symlink(real_path, &link).map_err(|source| AgentError::Write { path: link, source })?;
         }
     }
     Ok(())
+}
+
+/// The script that stands in for a tool. `binary` is hafen's path, escaped for single quotes.
+fn tool_script(binary: &str, tool: &str) -> String {
+    // Agents need the name of their node also while the daemon restarts.
+    let node_name_shortcut = "[ \"$*\" != -n ] || [ -z \"$HAFEN_NODE\" ] || { echo \"$HAFEN_NODE\"; exit; }\n";
+    let preamble = if tool == "crm_node" { node_name_shortcut } else { "" };
+    format!("#!/bin/sh\n{preamble}exec '{binary}' shim {tool} \"$@\"\n")
+}
+
+fn write_script(shim_dir: &Path, name: &str, text: &str) -> Result<(), AgentError> {
+    let path = shim_dir.join(name);
+    // An agent may be running the old file, so it is not overwritten in place.
+    hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::EXECUTABLE)
+        .map_err(|source| AgentError::Write { path, source })
 }
 
 fn render_attribute(
@@ -270,17 +295,14 @@ fn render_attribute(
 
 /// Escapes a text for use within double quotes in a shell.
 fn shell_escape(text: &str) -> String {
-    text.chars().fold(String::new(), |mut escaped, c| {
+    let mut escaped = String::new();
+    for c in text.chars() {
         if matches!(c, '"' | '\\' | '$' | '`') {
             escaped.push('\\');
         }
         escaped.push(c);
-        escaped
-    })
-}
-
-fn unsupported(reason: String) -> ShimRequest {
-    ShimRequest::Unsupported { reason }
+    }
+    escaped
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -290,84 +312,84 @@ enum AttributeTool {
     AttrdUpdater,
 }
 
+/// Parses a call that reads, sets or deletes an attribute.
 fn parse_attribute_call(
     options: &[ParsedOption],
     tool: AttributeTool,
     instance: Option<&str>,
-) -> Result<ShimRequest, String> {
+) -> Result<ShimRequest, UsageError> {
     if has_option(options, 'z') {
-        return Err("utilization is declared in git: `capacity` of nodes, `utilization` of resources".into());
+        return Err(UsageError::NodeUtilization);
     }
     if has_option(options, 'P') || has_option(options, 'A') {
-        return Err("patterns and all nodes at once are not supported".into());
+        return Err(UsageError::Pattern);
     }
-    // For attrd_updater, `-p` means private: the attribute stays out of the CIB. hafen has no CIB, so the option has no
-    // effect.
-    let is_promotion_score =
-        tool == AttributeTool::CrmMaster || (tool == AttributeTool::CrmAttribute && has_option(options, 'p'));
-    let name = match (option_value(options, 'n'), is_promotion_score) {
-        (Some(name), false) => name.to_owned(),
-        (_, true) => {
-            let named_resource = if tool == AttributeTool::CrmAttribute {
-                option_value(options, 'p')
-            } else {
-                option_value(options, 'r')
-            };
-            let instance =
-                named_resource.or(instance).ok_or("no resource is named and OCF_RESOURCE_INSTANCE is not set")?;
-            format!("master-{instance}")
-        }
-        (None, false) => return Err("no attribute is named".into()),
-    };
-    let owner = parse_owner(options, tool, is_promotion_score)?;
+    let name = parse_attribute_name(options, tool, instance)?;
+    let owner = parse_owner(options, tool)?;
+    // `-d` is the delay for attrd_updater, and the default value for the other tools.
     let (delay, default) = match (tool, option_value(options, 'd')) {
         (AttributeTool::AttrdUpdater, Some(text)) => {
-            (dampening::parse_delay(text).ok_or_else(|| format!("`{text}` is no delay"))?, None)
+            (dampening::parse_delay(text).ok_or_else(|| UsageError::InvalidDelay(text.to_owned()))?, None)
         }
         (_, default) => (Duration::ZERO, default.map(str::to_owned)),
     };
-    let new_value = ['v', 'U', 'B'].into_iter().find_map(|short| option_value(options, short));
-    Ok(match new_value {
-        _ if has_option(options, 'D') => ShimRequest::SetAttribute { owner, name, value: None, delay },
-        Some(value) if !has_option(options, 'G') => {
-            ShimRequest::SetAttribute { owner, name, value: Some(value.into()), delay }
+    if has_option(options, 'D') {
+        return Ok(ShimRequest::SetAttribute { owner, name, value: None, delay });
+    }
+    if !has_option(options, 'G')
+        && let Some(value) = ['v', 'U', 'B'].into_iter().find_map(|short| option_value(options, short))
+    {
+        return Ok(ShimRequest::SetAttribute { owner, name, value: Some(value.into()), delay });
+    }
+    let style = match tool {
+        AttributeTool::AttrdUpdater => AttributeFormat::Attrd,
+        AttributeTool::CrmAttribute | AttributeTool::CrmMaster if has_option(options, 'q') => {
+            AttributeFormat::ValueOnly
         }
-        Some(_) | None => {
-            let style = match tool {
-                AttributeTool::AttrdUpdater => AttributeFormat::Attrd,
-                AttributeTool::CrmAttribute | AttributeTool::CrmMaster if has_option(options, 'q') => {
-                    AttributeFormat::ValueOnly
-                }
-                AttributeTool::CrmAttribute | AttributeTool::CrmMaster => AttributeFormat::CrmAttribute,
-            };
-            ShimRequest::GetAttribute { owner, name, default, style }
-        }
-    })
+        AttributeTool::CrmAttribute | AttributeTool::CrmMaster => AttributeFormat::CrmAttribute,
+    };
+    Ok(ShimRequest::GetAttribute { owner, name, default, style })
 }
 
-fn parse_owner(
+fn is_promotion_score(options: &[ParsedOption], tool: AttributeTool) -> bool {
+    match tool {
+        AttributeTool::CrmMaster => true,
+        AttributeTool::CrmAttribute => has_option(options, 'p'),
+        // Here `-p` means private: the attribute stays out of the CIB. hafen has no CIB, so the option has no effect.
+        AttributeTool::AttrdUpdater => false,
+    }
+}
+
+fn parse_attribute_name(
     options: &[ParsedOption],
     tool: AttributeTool,
-    is_promotion_score: bool,
-) -> Result<AttributeOwner, String> {
-    let node = option_value(options, 'N').filter(|name| !matches!(*name, "auto" | "localhost")).map(NodeId::from);
-    let node_owner = |lifetime| Ok(AttributeOwner::Node { node: node.clone(), lifetime });
-    if tool == AttributeTool::AttrdUpdater {
-        return node_owner(AttributeLifetime::Reboot);
+    instance: Option<&str>,
+) -> Result<String, UsageError> {
+    if !is_promotion_score(options, tool) {
+        return option_value(options, 'n').map(str::to_owned).ok_or(UsageError::NoAttribute);
     }
-    match (option_value(options, 'l'), option_value(options, 't')) {
-        (Some("reboot"), _) | (None, Some("status")) => node_owner(AttributeLifetime::Reboot),
-        (Some("forever"), _) | (None, Some("nodes")) => node_owner(AttributeLifetime::Forever),
-        (Some(other), _) => Err(format!("lifetime `{other}` is neither `reboot` nor `forever`")),
-        (None, Some("crm_config")) => Ok(AttributeOwner::Cluster),
-        (None, Some(other)) => Err(format!("attributes of type `{other}` are not supported")),
-        (None, None) if is_promotion_score => node_owner(AttributeLifetime::Reboot),
-        (None, None) if has_option(options, 'N') => node_owner(AttributeLifetime::Forever),
-        (None, None) => Ok(AttributeOwner::Cluster),
-    }
+    let resource_option = if tool == AttributeTool::CrmAttribute { 'p' } else { 'r' };
+    let instance = option_value(options, resource_option).or(instance).ok_or(UsageError::NoResourceForScore)?;
+    Ok(format!("master-{instance}"))
 }
 
-fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, String> {
+fn parse_owner(options: &[ParsedOption], tool: AttributeTool) -> Result<AttributeOwner, UsageError> {
+    let lifetime = match (option_value(options, 'l'), option_value(options, 't')) {
+        _ if tool == AttributeTool::AttrdUpdater => AttributeLifetime::Reboot,
+        (Some("reboot"), _) | (None, Some("status")) => AttributeLifetime::Reboot,
+        (Some("forever"), _) | (None, Some("nodes")) => AttributeLifetime::Forever,
+        (Some(other), _) => return Err(UsageError::InvalidLifetime(other.to_owned())),
+        (None, Some("crm_config")) => return Ok(AttributeOwner::Cluster),
+        (None, Some(other)) => return Err(UsageError::AttributeType(other.to_owned())),
+        (None, None) if is_promotion_score(options, tool) => AttributeLifetime::Reboot,
+        (None, None) if has_option(options, 'N') => AttributeLifetime::Forever,
+        (None, None) => return Ok(AttributeOwner::Cluster),
+    };
+    let node = option_value(options, 'N').filter(|name| !matches!(*name, "auto" | "localhost")).map(NodeId::from);
+    Ok(AttributeOwner::Node { node, lifetime })
+}
+
+fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
     // As in Pacemaker, the last command is used: `crm_node -l -p` lists the partition.
     let command = options.iter().rev().find(|(short, _)| "nilpqNR".contains(*short));
     Ok(match command {
@@ -377,25 +399,24 @@ fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, String> {
         Some(('p', _)) => ShimRequest::Partition,
         Some(('q', _)) => ShimRequest::Quorate,
         Some(('N', Some(number))) => ShimRequest::NodeNameOf {
-            number: number.parse().map_err(|_| format!("`{number}` is not the number of a node"))?,
+            number: number.parse().map_err(|_| UsageError::InvalidNodeNumber(number.clone()))?,
         },
-        Some(_) => return Err("nodes are removed by taking their document out of git".into()),
-        None => return Err("no command is given".into()),
+        Some(_) => return Err(UsageError::NodeRemoval),
+        None => return Err(UsageError::NoCommand),
     })
 }
 
-fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, String> {
+fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
     // Drop the number of the copy: these calls are about all copies of a clone.
     let resource = option_value(options, 'r').and_then(|name| name.split(':').next());
-    let resource = resource.map(ResourceId::from).ok_or("no resource is named");
+    let resource = resource.map(ResourceId::from).ok_or(UsageError::NoResource);
     match "BWz".chars().find(|short| has_option(options, *short)) {
         Some('B') => Ok(ShimRequest::Ban { resource: resource?, node: option_value(options, 'N').map(NodeId::from) }),
         Some('W') => Ok(ShimRequest::Status(ShimStatusQuery::Locate(resource?))),
         // No agent has set a utilization, so there is none to delete.
         Some(_) if has_option(options, 'd') => Ok(ShimRequest::NoOp),
-        // At the words "not connected", VirtualDomain and Xen give up without a warning.
-        Some(_) => Err("agents are not connected to utilization: declare it in git, as `utilization`".into()),
-        None => Err("only `--ban` and `--locate` are supported".into()),
+        Some(_) => Err(UsageError::ResourceUtilization),
+        None => Err(UsageError::ResourceCommand),
     }
 }
 

@@ -1,5 +1,7 @@
 //! The options of Pacemaker's tools, and how they are read.
 
+use super::error::UsageError;
+
 /// An option by its short name, with its value.
 pub(super) type ParsedOption = (char, Option<String>);
 
@@ -109,52 +111,80 @@ pub(super) fn option_table_of(tool: &str) -> Option<OptionTable> {
 
 /// Reads options as getopt_long(3) does. Skips arguments that are not options, as the tools do: some agents give a bare
 /// delay to `attrd_updater`.
-pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<ParsedOption>, String> {
-    let mut parsed = Vec::new();
-    let mut args = args.iter().map(String::as_str).peekable();
-    while let Some(arg) = args.next() {
-        let mut next_value = |arity: OptionArity| match arity {
-            Flag => None,
-            Required => args.next().map(str::to_owned),
-            Optional => args.next_if(|next| !next.starts_with('-')).map(str::to_owned),
-        };
+pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<ParsedOption>, UsageError> {
+    let mut parser = OptionParser { table, args: args.iter().peekable(), parsed: Vec::new() };
+    while let Some(arg) = parser.args.next() {
         if let Some(long) = arg.strip_prefix("--") {
-            let (name, attached_value) = long.split_once('=').map_or((long, None), |(name, value)| (name, Some(value)));
-            let (short, _, arity) = table
-                .iter()
-                .find(|(_, names, _)| names.contains(&name))
-                .ok_or_else(|| unsupported_option_error(arg))?;
-            let value = attached_value.map(str::to_owned).or_else(|| next_value(*arity));
-            parsed.push(require_value(*short, value, *arity, arg)?);
-        } else if let Some(short_flags) = arg.strip_prefix('-').filter(|short_flags| !short_flags.is_empty()) {
-            let mut rest = short_flags.chars();
-            while let Some(short) = rest.next() {
-                // Old short names: `-Q` is quiet for `crm_attribute` and `crm_master`, but query for `attrd_updater`.
-                let short = match (short, table == CRM_ATTRIBUTE_OPTIONS, table == ATTRD_UPDATER_OPTIONS) {
-                    ('Q', true, _) => 'q',
-                    ('Q', _, true) => 'G',
-                    ('U', true, _) => 'N',
-                    _ => short,
-                };
-                let (_, _, arity) =
-                    table.iter().find(|(name, ..)| *name == short).ok_or_else(|| unsupported_option_error(arg))?;
-                if *arity == Flag {
-                    parsed.push((short, None));
-                    continue;
-                }
-                let attached_value = Some(rest.as_str()).filter(|rest| !rest.is_empty()).map(str::to_owned);
-                parsed.push(require_value(short, attached_value.or_else(|| next_value(*arity)), *arity, arg)?);
-                break;
-            }
+            parser.parse_long(arg, long)?;
+        } else if let Some(shorts) = arg.strip_prefix('-') {
+            parser.parse_shorts(arg, shorts)?;
         }
     }
-    Ok(parsed)
+    Ok(parser.parsed)
 }
 
-fn require_value(short: char, value: Option<String>, arity: OptionArity, arg: &str) -> Result<ParsedOption, String> {
-    if arity == Required && value.is_none() { Err(format!("`{arg}` needs a value")) } else { Ok((short, value)) }
+struct OptionParser<'a> {
+    table: OptionTable,
+    /// The arguments that are not parsed yet.
+    args: std::iter::Peekable<std::slice::Iter<'a, String>>,
+    parsed: Vec<ParsedOption>,
 }
 
-fn unsupported_option_error(arg: &str) -> String {
-    format!("`{arg}` is not supported")
+impl OptionParser<'_> {
+    /// Parses `--name` or `--name=value`. `long` is `arg` without its dashes.
+    fn parse_long(&mut self, arg: &str, long: &str) -> Result<(), UsageError> {
+        let (name, attached_value) = match long.split_once('=') {
+            Some((name, value)) => (name, Some(value)),
+            None => (long, None),
+        };
+        let Some(&(short, _, arity)) = self.table.iter().find(|(_, names, _)| names.contains(&name)) else {
+            return Err(UsageError::UnknownOption(arg.to_owned()));
+        };
+        self.push_option(arg, short, arity, attached_value)
+    }
+
+    /// Parses a group of short options, of which the last may have a value. `shorts` is `arg` without its dash.
+    fn parse_shorts(&mut self, arg: &str, shorts: &str) -> Result<(), UsageError> {
+        let mut rest = shorts.chars();
+        while let Some(given) = rest.next() {
+            let short = self.resolve_alias(given);
+            let Some(&(_, _, arity)) = self.table.iter().find(|(name, ..)| *name == short) else {
+                return Err(UsageError::UnknownOption(arg.to_owned()));
+            };
+            if arity != Flag {
+                let attached_value = Some(rest.as_str()).filter(|rest| !rest.is_empty());
+                return self.push_option(arg, short, arity, attached_value);
+            }
+            self.parsed.push((short, None));
+        }
+        Ok(())
+    }
+
+    /// Translates old short names: `-Q` is quiet for `crm_attribute` and `crm_master`, but query for `attrd_updater`.
+    fn resolve_alias(&self, short: char) -> char {
+        match short {
+            'Q' if self.table == CRM_ATTRIBUTE_OPTIONS => 'q',
+            'Q' if self.table == ATTRD_UPDATER_OPTIONS => 'G',
+            'U' if self.table == CRM_ATTRIBUTE_OPTIONS => 'N',
+            _ => short,
+        }
+    }
+
+    /// Records an option. Without an attached value, the next argument may be its value.
+    fn push_option(
+        &mut self,
+        arg: &str,
+        short: char,
+        arity: OptionArity,
+        attached_value: Option<&str>,
+    ) -> Result<(), UsageError> {
+        let value = match (attached_value, arity) {
+            (Some(value), _) => Some(value.to_owned()),
+            (None, Flag) => None,
+            (None, Required) => Some(self.args.next().ok_or_else(|| UsageError::MissingValue(arg.to_owned()))?.clone()),
+            (None, Optional) => self.args.next_if(|next| !next.starts_with('-')).cloned(),
+        };
+        self.parsed.push((short, value));
+        Ok(())
+    }
 }

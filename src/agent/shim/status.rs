@@ -3,6 +3,7 @@
 //! Agents search this XML with `grep`. So each element has a line of its own, and its attributes have Pacemaker's order.
 
 use super::ShimNode;
+use super::error::UsageError;
 use hafen_model::{NodeId, ResourceId};
 use quick_xml::escape::escape;
 
@@ -38,16 +39,20 @@ pub struct ShimInstance {
 
 impl ShimStatusQuery {
     /// The query of `cibadmin --query`, with or without `--xpath`.
-    pub(super) fn from_xpath(xpath: Option<&str>) -> Result<Self, String> {
+    pub(super) fn from_xpath(xpath: Option<&str>) -> Result<Self, UsageError> {
         let Some(xpath) = xpath else { return Ok(Self::Cib) };
-        let parse = || {
-            let nodes = xpath.strip_prefix("//node_state")?;
-            let after_online_filter = nodes.strip_prefix("[@crmd='online']");
-            let name = after_online_filter.unwrap_or(nodes).strip_prefix("//nvpair[@name='")?.strip_suffix("']")?;
-            (!name.contains('\''))
-                .then(|| Self::Attribute { name: name.into(), online_only: after_online_filter.is_some() })
-        };
-        parse().ok_or_else(|| format!("`{xpath}` is not supported, only `//node_state//nvpair[@name='NAME']`"))
+        Self::parse_attribute_xpath(xpath).ok_or_else(|| UsageError::Xpath(xpath.to_owned()))
+    }
+
+    /// Parses `//node_state//nvpair[@name='NAME']`, in which `[@crmd='online']` may follow `node_state`.
+    fn parse_attribute_xpath(xpath: &str) -> Option<Self> {
+        let rest = xpath.strip_prefix("//node_state")?;
+        let after_online_filter = rest.strip_prefix("[@crmd='online']");
+        let name = after_online_filter.unwrap_or(rest).strip_prefix("//nvpair[@name='")?.strip_suffix("']")?;
+        if name.contains('\'') {
+            return None;
+        }
+        Some(Self::Attribute { name: name.into(), online_only: after_online_filter.is_some() })
     }
 }
 
@@ -61,33 +66,18 @@ impl ShimClusterStatus {
                 let nodes = self.nodes.iter().filter(|node| node.online || !online_only);
                 let nvpairs: String =
                     nodes.filter_map(|node| Some(nvpair_xml(name, node.attributes.get(name)?))).collect();
-                (!nvpairs.is_empty()).then(|| format!("<xpath-query>\n{nvpairs}</xpath-query>\n"))
+                if nvpairs.is_empty() {
+                    return None;
+                }
+                Some(format!("<xpath-query>\n{nvpairs}</xpath-query>\n"))
             }
-            ShimStatusQuery::Locate(resource) => {
-                let line = |instance: &ShimInstance| {
-                    // DRBD's agent knows only the old name of the role.
-                    let role = if instance.role == "Promoted" { " Master" } else { "" };
-                    format!("resource {resource} is running on: {}{role}\n", instance.node)
-                };
-                Some(self.instances.iter().filter(|instance| instance.resource == *resource).map(line).collect())
-            }
+            ShimStatusQuery::Locate(resource) => Some(
+                self.instances.iter().filter(|instance| instance.resource == *resource).map(location_line).collect(),
+            ),
         }
     }
 
     fn crm_mon_xml(&self) -> String {
-        let node_xml = |ShimNode { name, number, online, drained, unclean, .. }: &ShimNode| {
-            format!(
-                "<node name=\"{name}\" id=\"{number}\" online=\"{online}\" standby=\"{drained}\" unclean=\"{unclean}\" \
-                 type=\"member\"/>\n"
-            )
-        };
-        let resource_xml = |ShimInstance { resource, agent, node, role, failed }: &ShimInstance| {
-            format!(
-                "<resource id=\"{resource}\" resource_agent=\"{}\" role=\"{role}\" active=\"true\" orphaned=\"false\" \
-                 failed=\"{failed}\" nodes_running_on=\"1\">\n<node name=\"{node}\"/>\n</resource>\n",
-                escape(agent)
-            )
-        };
         format!(
             "<pacemaker-result>\n<summary>\n<current_dc with_quorum=\"{}\"/>\n</summary>\n<nodes>\n{}</nodes>\n\
              <resources>\n{}</resources>\n</pacemaker-result>\n",
@@ -98,20 +88,46 @@ impl ShimClusterStatus {
     }
 
     fn cib_xml(&self) -> String {
-        let node_state_xml = |ShimNode { name, number, online, attributes, .. }: &ShimNode| {
-            let crmd = if *online { "online" } else { "offline" };
-            let nvpairs: String = attributes.iter().map(|(name, value)| nvpair_xml(name, value)).collect();
-            format!(
-                "<node_state id=\"{number}\" uname=\"{name}\" crmd=\"{crmd}\">\n<transient_attributes>\n\
-                 <instance_attributes>\n{nvpairs}</instance_attributes>\n</transient_attributes>\n</node_state>\n"
-            )
-        };
         let nodes: String = self.nodes.iter().map(node_state_xml).collect();
         format!(
             "<cib have-quorum=\"{}\">\n<configuration/>\n<status>\n{nodes}</status>\n</cib>\n",
             u8::from(self.quorate)
         )
     }
+}
+
+/// A line of `crm_resource --locate`.
+fn location_line(instance: &ShimInstance) -> String {
+    // DRBD's agent knows only the old name of the role.
+    let role = if instance.role == "Promoted" { " Master" } else { "" };
+    format!("resource {} is running on: {}{role}\n", instance.resource, instance.node)
+}
+
+fn node_xml(node: &ShimNode) -> String {
+    let ShimNode { name, number, online, drained, unclean, .. } = node;
+    format!(
+        "<node name=\"{name}\" id=\"{number}\" online=\"{online}\" standby=\"{drained}\" unclean=\"{unclean}\" \
+         type=\"member\"/>\n"
+    )
+}
+
+fn resource_xml(instance: &ShimInstance) -> String {
+    let ShimInstance { resource, agent, node, role, failed } = instance;
+    format!(
+        "<resource id=\"{resource}\" resource_agent=\"{}\" role=\"{role}\" active=\"true\" orphaned=\"false\" \
+         failed=\"{failed}\" nodes_running_on=\"1\">\n<node name=\"{node}\"/>\n</resource>\n",
+        escape(agent)
+    )
+}
+
+fn node_state_xml(node: &ShimNode) -> String {
+    let ShimNode { name, number, online, attributes, .. } = node;
+    let crmd = if *online { "online" } else { "offline" };
+    let nvpairs: String = attributes.iter().map(|(name, value)| nvpair_xml(name, value)).collect();
+    format!(
+        "<node_state id=\"{number}\" uname=\"{name}\" crmd=\"{crmd}\">\n<transient_attributes>\n\
+         <instance_attributes>\n{nvpairs}</instance_attributes>\n</transient_attributes>\n</node_state>\n"
+    )
 }
 
 fn nvpair_xml(name: &str, value: &str) -> String {

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use tokio::sync::mpsc;
 
-/// A runner with its own folders. Its folder of agents also contains Debian's agents.
+/// A runner with its own directories. Its directory of agents also contains Debian's agents.
 struct RunnerFixture {
     dir: tempfile::TempDir,
     runner: AgentRunner,
@@ -37,7 +37,7 @@ impl RunnerFixture {
         config
     }
 
-    /// Writes an agent `ocf:test:NAME`. `$D` in the script is the folder of this test.
+    /// Writes an agent `ocf:test:NAME`. `$D` in the script is the directory of this test.
     fn write_agent(&self, name: &str, script: &str) {
         let path = self.dir.path().join("ocf/resource.d/test").join(name);
         fs::write(&path, format!("#!/bin/sh\nD={}\n{script}\n", self.dir.path().display())).unwrap();
@@ -206,7 +206,7 @@ async fn as_root_a_stop_is_no_death_and_an_adopted_instance_is_watched() {
     assert_eq!(fixture.run(ActionKind::Stop, &instance, &service).await.status, ExecStatus::Exited(0));
     fixture.run(ActionKind::Start, &instance, &service).await;
     assert!(fixture.deaths.try_recv().is_err());
-    // Start the next daemon with the same folders.
+    // Start the next daemon with the same directories.
     let (deaths, mut death_receiver) = mpsc::channel(16);
     let next_runner = AgentRunner::new(RunnerFixture::config(fixture.dir.path()), deaths).unwrap();
     next_runner.watch(&instance, &service.agent).await;

@@ -105,28 +105,26 @@ impl WatchdogDriver for LinuxWatchdogDriver {
 }
 
 impl WatchdogSysfsInfo {
-    /// Reads the facts about the device with these numbers below `sys`.
+    /// Reads the facts about the device with these numbers below `sysfs_root`.
     fn read(sysfs_root: &Path, (major, minor): (u64, u64)) -> Self {
-        let first_watchdog = sysfs_root.join("class/watchdog/watchdog0");
-        let device_dir = match (major, minor) == MISC_DEVICE_NUMBERS {
-            true => Some(first_watchdog).filter(|dir| dir.exists()),
-            false => Some(sysfs_root.join(format!("dev/char/{major}:{minor}"))),
-        };
-        match device_dir {
-            Some(dir) => Self::from_device_dir(&dir),
-            None => Self::from_ipmi_parameters(&sysfs_root.join("module/ipmi_watchdog/parameters")),
+        if (major, minor) != MISC_DEVICE_NUMBERS {
+            return Self::from_device_dir(&sysfs_root.join(format!("dev/char/{major}:{minor}")));
         }
+        let first_watchdog = sysfs_root.join("class/watchdog/watchdog0");
+        if first_watchdog.exists() {
+            return Self::from_device_dir(&first_watchdog);
+        }
+        Self::from_ipmi_parameters(&sysfs_root.join("module/ipmi_watchdog/parameters"))
     }
 
     fn from_device_dir(dir: &Path) -> Self {
-        let read_seconds = |name: &str| Some(Duration::from_secs(read_trimmed(dir.join(name))?.parse().ok()?));
         let options = read_trimmed(dir.join("options"));
         let options = options.and_then(|text| u32::from_str_radix(text.trim_start_matches("0x"), 16).ok());
-        let timeouts = read_seconds("timeout").map(|current| WatchdogTimeouts {
+        let timeouts = read_seconds(dir, "timeout").map(|current| WatchdogTimeouts {
             current,
-            min: read_seconds("min_timeout").unwrap_or_default(),
+            min: read_seconds(dir, "min_timeout").unwrap_or_default(),
             // 0 means no limit.
-            max: read_seconds("max_timeout").filter(|longest| !longest.is_zero()),
+            max: read_seconds(dir, "max_timeout").filter(|longest| !longest.is_zero()),
             is_fixed: options.is_some_and(|options| options & WDIOF_SETTIMEOUT == 0),
         });
         Self {
@@ -148,6 +146,10 @@ impl WatchdogSysfsInfo {
                 .map(|_| "`ipmi_watchdog` has the parameter `action=none`: it resets nothing".to_owned()),
         }
     }
+}
+
+fn read_seconds(dir: &Path, name: &str) -> Option<Duration> {
+    Some(Duration::from_secs(read_trimmed(dir.join(name))?.parse().ok()?))
 }
 
 fn read_trimmed(path: PathBuf) -> Option<String> {

@@ -15,7 +15,7 @@
 //! opened, because opening would start it.
 //!
 //! Deliberately absent: until when petting is allowed (`reconcile::lease`), how far the cluster can trust a device
-//! (`state::watchdog`), ioctls (`kernel`).
+//! (`state::watchdog`), ioctls (`driver`).
 
 mod driver;
 
@@ -110,20 +110,22 @@ impl Watchdog {
     }
 
     fn with_driver(driver: Box<dyn WatchdogDriver>, run_dir: &Path, boot: &BootId) -> Self {
-        let (state, changed) = (Mutex::default(), Condvar::new());
         let shared = Arc::new(WatchdogShared {
             driver,
             lease_file: run_dir.join(LEASE_FILE),
             boot: boot.clone(),
-            state,
-            changed,
+            state: Mutex::default(),
+            changed: Condvar::new(),
         });
         shared.take_over();
         let (commands, receiver) = mpsc::channel();
-        let (for_pet_thread, for_command_thread) = (Arc::clone(&shared), Arc::clone(&shared));
+        let for_pet_thread = Arc::clone(&shared);
+        let for_command_thread = Arc::clone(&shared);
         spawn_thread("watchdog", move || pet_loop(&for_pet_thread));
         spawn_thread("watchdog-orders", move || {
-            receiver.into_iter().for_each(|command| for_command_thread.execute(command))
+            for command in receiver {
+                for_command_thread.execute(command);
+            }
         });
         Self { shared, commands }
     }
@@ -140,7 +142,7 @@ impl Watchdog {
         self.send_command(WatchdogCommand::Arm { path: path.to_owned(), timing, timeout, on_done: Box::new(on_done) });
     }
 
-    /// Stops the device and closes it. If the device cannot be stopped, petting goes on, and `then` gets the reason.
+    /// Stops the device and closes it. If the device cannot be stopped, petting goes on, and `on_done` gets the reason.
     pub fn release(&self, on_done: impl FnOnce(Option<String>) + Send + 'static) {
         self.send_command(WatchdogCommand::Release { on_done: Box::new(on_done) });
     }
@@ -199,7 +201,9 @@ fn pet_loop(shared: &WatchdogShared) {
             }
             expiry_logged = !may_pet;
         }
-        state.unstoppable.iter().for_each(|device| shared.keep_alive(device));
+        for device in &state.unstoppable {
+            shared.keep_alive(device);
+        }
         let timeouts = state.device.iter().chain(&state.unstoppable).map(|device| device.timeout);
         let pause = timeouts.min().map_or(Duration::from_secs(1), |timeout| timeout / PETS_PER_TIMEOUT);
         state = shared
@@ -233,10 +237,7 @@ impl WatchdogShared {
         // If the device is armed already, the cluster may still rely on it. Do not stop it, whatever fails here.
         let is_armed = state.device.as_ref().is_some_and(|device| device.path == path);
         let is_open = is_armed || state.unstoppable.iter().any(|device| device.path == path);
-        let timeout = match is_open {
-            true => timeout,
-            false => self.choose_timeout(path, timeout, timing)?,
-        };
+        let timeout = if is_open { timeout } else { self.choose_timeout(path, timeout, timing)? };
         let new_device = if is_open { None } else { Some(open(path)?) };
         if state.device.as_ref().is_some_and(|device| device.path != path) {
             // A different device is wanted. The new one is open, so release the old one.
@@ -244,9 +245,11 @@ impl WatchdogShared {
         }
         if let Some(index) = state.unstoppable.iter().position(|device| device.path == path) {
             let device = state.unstoppable.remove(index);
-            (state.device, state.pet_deadline) = (Some(device), boot_time() + REARM_GRACE);
+            state.device = Some(device);
+            state.pet_deadline = boot_time() + REARM_GRACE;
         } else if let Some(device) = new_device {
-            (state.device, state.pet_deadline) = (Some(device), Duration::ZERO);
+            state.device = Some(device);
+            state.pet_deadline = Duration::ZERO;
         }
         let result =
             self.configure(&mut state, Some(timeout)).and_then(|facts| self.write_lease_file(&state).map(|()| facts));
@@ -260,18 +263,17 @@ impl WatchdogShared {
     /// The time-out to set for a device that is not open yet. Fails if no time-out of the device fits.
     fn choose_timeout(&self, path: &Path, timeout: Duration, timing: LeaseTiming) -> Result<Duration, WatchdogError> {
         let sysfs_info = self.driver.sysfs_info(path);
-        let unusable = |reason| Err(WatchdogError::Unusable { path: path.to_owned(), why: reason });
-        if let Some(reason) = sysfs_info.no_reset_reason {
-            return unusable(reason);
+        if let Some(why) = sysfs_info.no_reset_reason {
+            return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
         let Some(timeouts) = sysfs_info.timeouts else { return Ok(timeout) };
         let nearest = timeouts.nearest_supported(timeout);
         let timing_budget = timing.inequality(nearest);
-        if timing_budget.holds() {
-            Ok(nearest)
-        } else {
-            unusable(format!("no time-out that it takes fits: {timing_budget}"))
+        if !timing_budget.holds() {
+            let why = format!("no time-out that it takes fits: {timing_budget}");
+            return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
+        Ok(nearest)
     }
 
     /// Sets the time-out, reads back the actual value, and returns the facts about the device. The device runs from
@@ -295,10 +297,12 @@ impl WatchdogShared {
             return Err(WatchdogError::NoMagicClose { path, identity });
         }
         self.driver.keep_alive(&device.file).map_err(ioctl_error)?;
-        let kind = match (identity == SOFTDOG_IDENTITY, is_virtual_machine()) {
-            (false, _) => WatchdogKind::Hardware,
-            (true, false) => WatchdogKind::Software,
-            (true, true) => WatchdogKind::SoftwareInGuest,
+        let kind = if identity != SOFTDOG_IDENTITY {
+            WatchdogKind::Hardware
+        } else if is_virtual_machine() {
+            WatchdogKind::SoftwareInGuest
+        } else {
+            WatchdogKind::Software
         };
         Ok(WatchdogInfo { identity, timeout: device.timeout, kind })
     }
@@ -308,7 +312,7 @@ impl WatchdogShared {
         self.stop_or_keep(&mut state);
         self.changed.notify_all();
         let warnings: Vec<String> = state.unstoppable.iter().map(OpenWatchdog::unstoppable_warning).collect();
-        (!warnings.is_empty()).then(|| warnings.join("; "))
+        if warnings.is_empty() { None } else { Some(warnings.join("; ")) }
     }
 
     /// Stops the device, or keeps it if it cannot be stopped.
@@ -348,18 +352,16 @@ impl WatchdogShared {
 
     /// Writes one line for each device: the boot, the time until which petting is allowed, and the path.
     fn write_lease_file(&self, state: &DeviceState) -> Result<(), WatchdogError> {
-        let line = |device: &OpenWatchdog, until: Duration| {
-            format!("{} {} {}\n", self.boot, until.as_millis(), device.path.display())
-        };
-        let unstoppable_lines = state.unstoppable.iter().map(|device| line(device, FOREVER));
-        let text: String =
-            state.device.iter().map(|device| line(device, state.pet_deadline)).chain(unstoppable_lines).collect();
-        let write_result = match text.is_empty() {
-            true => fs::remove_file(&self.lease_file).or_else(|error| match error.kind() {
-                io::ErrorKind::NotFound => Ok(()),
-                _ => Err(error),
-            }),
-            false => hafen_fs::replace_unsynced(&self.lease_file, text.as_bytes(), FileMode::Default),
+        let armed = state.device.iter().map(|device| (device, state.pet_deadline));
+        let unstoppable = state.unstoppable.iter().map(|device| (device, FOREVER));
+        let mut text = String::new();
+        for (device, until) in armed.chain(unstoppable) {
+            text.push_str(&format!("{} {} {}\n", self.boot, until.as_millis(), device.path.display()));
+        }
+        let write_result = if text.is_empty() {
+            crate::files::none_if_missing(fs::remove_file(&self.lease_file)).map(drop)
+        } else {
+            hafen_fs::replace_unsynced(&self.lease_file, text.as_bytes(), FileMode::Default)
         };
         write_result.map_err(|source| WatchdogError::File { path: self.lease_file.clone(), source })
     }
@@ -368,12 +370,16 @@ impl WatchdogShared {
     /// ignored.
     fn read_lease_file(&self) -> Vec<(PathBuf, Duration)> {
         let text = fs::read_to_string(&self.lease_file).unwrap_or_default();
-        let parse_line = |line: &str| {
-            let mut fields = line.splitn(3, ' ');
-            let (boot, until, path) = (fields.next()?, fields.next()?, fields.next()?);
-            (boot == self.boot.as_str()).then_some((path.into(), Duration::from_millis(until.parse().ok()?)))
-        };
-        text.lines().filter_map(parse_line).collect()
+        text.lines().filter_map(|line| self.parse_lease_line(line)).collect()
+    }
+
+    fn parse_lease_line(&self, line: &str) -> Option<(PathBuf, Duration)> {
+        let (boot, rest) = line.split_once(' ')?;
+        let (until_ms, path) = rest.split_once(' ')?;
+        if boot != self.boot.as_str() {
+            return None;
+        }
+        Some((path.into(), Duration::from_millis(until_ms.parse().ok()?)))
     }
 
     /// Opens the devices of an earlier daemon and continues to pet them. This must happen at once, because their
@@ -388,7 +394,10 @@ impl WatchdogShared {
             });
             match resumed {
                 Ok(device) if until == FOREVER => state.unstoppable.extend(device),
-                Ok(device) => (state.device, state.pet_deadline) = (device, until),
+                Ok(device) => {
+                    state.device = device;
+                    state.pet_deadline = until;
+                }
                 Err(error) => {
                     tracing::error!(%error, "the watchdog of the daemon before this one cannot be used");
                     continue;

@@ -1,0 +1,72 @@
+//! Runs helper programs, such as the commands of manifests and `virsh`, for which only success and output matter.
+//!
+//! Unlike an agent, such a program leaves nothing running on purpose, so whatever survives its time-out is killed.
+
+use crate::ocf::SEARCH_PATH;
+use crate::process::{self, OutputCapture, Program, ProgramResult};
+use hafen_model::ExecStatus;
+use nix::sys::signal::Signal;
+use std::time::Duration;
+
+/// How many of the last lines of output an error quotes. Programs name the cause first, and then say that they failed.
+const MAX_ERROR_LINES: usize = 3;
+
+/// Why a program failed, in one line.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum CommandFailure {
+    #[error("it did not end in time")]
+    TimedOut,
+    /// It printed nothing.
+    #[error("it exited with {0}")]
+    ExitCode(i32),
+    /// Holds the last lines that it printed.
+    #[error("{0}")]
+    Output(String),
+}
+
+impl CommandFailure {
+    pub fn new(status: ExecStatus, output: &str) -> Self {
+        let lines: Vec<&str> = output.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
+        match status {
+            ExecStatus::TimedOut => Self::TimedOut,
+            ExecStatus::Exited(code) if lines.is_empty() => Self::ExitCode(code),
+            _ => Self::Output(lines[lines.len().saturating_sub(MAX_ERROR_LINES)..].join("; ")),
+        }
+    }
+}
+
+/// A program with a minimal environment. `command` is its name, followed by its arguments.
+pub fn program(command: &[impl AsRef<str>], timeout: Duration) -> Program {
+    let mut words = command.iter().map(|word| word.as_ref().to_owned());
+    let env = [("PATH", SEARCH_PATH), ("LC_ALL", "C.UTF-8"), ("HOME", "/root")];
+    Program {
+        path: words.next().unwrap_or_default().into(),
+        args: words.collect(),
+        env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
+        stdin: None,
+        timeout,
+        capture: OutputCapture::StdoutAndStderr,
+        cgroup: None,
+        journal_file: None,
+        mount_namespace: None,
+    }
+}
+
+/// Runs a program, and kills the processes that survive its time-out.
+pub async fn run(program: Program) -> ProgramResult {
+    let finished = process::run(program).await;
+    for survivor in &finished.survivors {
+        survivor.kill(Signal::SIGKILL);
+    }
+    finished
+}
+
+/// Runs a future on the daemon's runtime, and waits for it. For threads that may block.
+pub fn block_on<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
+    let runtime = tokio::runtime::Handle::current();
+    match runtime.block_on(runtime.spawn(future)) {
+        Ok(output) => output,
+        // The daemon is shutting down. Returning an error would record that as a failure of the files or the guest.
+        Err(error) => std::panic::resume_unwind(Box::new(error)),
+    }
+}

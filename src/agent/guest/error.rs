@@ -1,0 +1,100 @@
+//! Why an operation of this host on a guest failed. A message includes its cause, because it is stored as one line.
+
+use crate::command::CommandFailure;
+use hafen_guest::{GuestError, MigrationError};
+use hafen_model::NodeId;
+use hafen_model::spec::guest::{DiskLocation, SizeMib};
+use std::io;
+use std::path::PathBuf;
+
+pub(super) type HostResult<T = ()> = Result<T, HostError>;
+
+#[derive(Debug, thiserror::Error)]
+pub enum HostError {
+    // Files and programs.
+    #[error("{}: {cause}", path.display())]
+    Io { path: PathBuf, cause: io::Error },
+    #[error("{path}: {cause}")]
+    Lock { path: String, cause: nix::Error },
+    #[error("`{program}` is not installed")]
+    NotInstalled { program: String },
+    #[error("{program}: {failure}")]
+    ProgramFailed { program: String, failure: CommandFailure },
+    #[error("{program}: {cause}")]
+    InvalidJson { program: String, cause: serde_json::Error },
+    #[error("{program} tells no size")]
+    NoSizeInOutput { program: &'static str },
+    #[error(transparent)]
+    Task(tokio::task::JoinError),
+
+    // libvirt.
+    #[error("libvirt does not answer: {0}")]
+    LibvirtUnavailable(Box<HostError>),
+    #[error("virsh dumpxml: {0}")]
+    InvalidDomainXml(roxmltree::Error),
+    #[error("there is no bridge `{0}`")]
+    NoBridge(String),
+    #[error("only {available_mib}MiB of memory are free")]
+    NotEnoughMemory { available_mib: u64 },
+    #[error("its `domain` lacks `<uuid>{{{{ params.uuid }}}}</uuid>`")]
+    DomainLacksUuid,
+    #[error("its domain has no `<graphics type='vnc'><listen type='socket'/></graphics>`")]
+    DomainLacksScreen,
+    #[error("its domain has no `<serial type='pty'/>`")]
+    DomainLacksSerialPort,
+    #[error("the domain has no drive with {path}")]
+    DomainLacksDrive { path: String },
+    #[error("a domain `{guest}` exists here; write `uuid: {uuid}` to take it over")]
+    DomainNameTaken { guest: String, uuid: String },
+
+    // Migration.
+    #[error(transparent)]
+    Migration(#[from] MigrationError),
+    #[error("{node} has no address for `hosts.link: {link}`")]
+    NoAddress { node: NodeId, link: usize },
+    #[error("the target would delete the state of its TPM; `hafen vm reboot {guest}` first")]
+    TpmStateAtRisk { guest: String },
+    #[error("virsh migrate: {output}")]
+    MigrateFailed { output: String },
+    #[error("`virsh migrate` was killed")]
+    MigrateKilled,
+
+    // Images.
+    #[error("{origin} has the SHA-256 {digest}, not the one that the Cluster names")]
+    WrongDigest { origin: String, digest: String },
+    #[error("its image has the format `{format}`; convert it to one of {}", super::images::SUPPORTED_FORMATS.join(", "))]
+    UnsupportedImageFormat { format: String },
+    #[error("its image refers to the file {file}; make one file of it with `qemu-img convert`")]
+    ImageReadsOtherFile { file: serde_json::Value },
+
+    // Volumes.
+    #[error("{0} is used as it is")]
+    UnmanagedDevice(String),
+    #[error("it is not {0}")]
+    VolumeMissing(DiskLocation),
+    #[error("lvs lists no volumes")]
+    NoVolumeList,
+    #[error("rbd lists no images")]
+    NoImageList,
+    #[error("{path} is in use by {program} (process {pid})")]
+    InUse { path: String, program: String, pid: String },
+    #[error("{path} is locked by a process, probably on another host")]
+    Locked { path: String },
+    #[error("it is no pair")]
+    NotReplicated,
+    #[error("it grows to {0} when the other volume has")]
+    PeerVolumeTooSmall(SizeMib),
+}
+
+impl HostError {
+    /// Whether a program has failed, and has printed this text at the end. `virsh` exits with 1 for all errors.
+    pub(super) fn program_printed(&self, text: &str) -> bool {
+        matches!(self, Self::ProgramFailed { failure: CommandFailure::Output(output), .. } if output.contains(text))
+    }
+}
+
+impl From<HostError> for GuestError {
+    fn from(error: HostError) -> Self {
+        Self::host(error)
+    }
+}

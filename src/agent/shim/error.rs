@@ -1,0 +1,50 @@
+//! Why hafen does not support a call of one of Pacemaker's tools. The tool prints the message after its own name.
+
+#[derive(Debug, thiserror::Error)]
+pub(super) enum UsageError {
+    #[error("`{0}` is not supported")]
+    UnknownOption(String),
+    #[error("`{0}` needs a value")]
+    MissingValue(String),
+
+    // crm_mon and cibadmin.
+    #[error("only `--output-as=xml` is supported; people use `hafen status`")]
+    OutputFormat,
+    #[error("only `--query` is supported: the configuration is in git")]
+    CibChange,
+    #[error("`{0}` is not supported, only `//node_state//nvpair[@name='NAME']`")]
+    Xpath(String),
+
+    // Attributes.
+    #[error("utilization is declared in git: `capacity` of nodes, `utilization` of resources")]
+    NodeUtilization,
+    #[error("patterns and all nodes at once are not supported")]
+    Pattern,
+    #[error("no resource is named and OCF_RESOURCE_INSTANCE is not set")]
+    NoResourceForScore,
+    #[error("no attribute is named")]
+    NoAttribute,
+    #[error("`{0}` is no delay")]
+    InvalidDelay(String),
+    #[error("lifetime `{0}` is neither `reboot` nor `forever`")]
+    InvalidLifetime(String),
+    #[error("attributes of type `{0}` are not supported")]
+    AttributeType(String),
+
+    // crm_node.
+    #[error("`{0}` is not the number of a node")]
+    InvalidNodeNumber(String),
+    #[error("nodes are removed by taking their document out of git")]
+    NodeRemoval,
+    #[error("no command is given")]
+    NoCommand,
+
+    // crm_resource.
+    #[error("no resource is named")]
+    NoResource,
+    /// The agents VirtualDomain and Xen look for the words "not connected", and then give up without a warning.
+    #[error("agents are not connected to utilization: declare it in git, as `utilization`")]
+    ResourceUtilization,
+    #[error("only `--ban` and `--locate` are supported")]
+    ResourceCommand,
+}
