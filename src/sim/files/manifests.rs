@@ -1,6 +1,6 @@
 //! The services with files of a simulated cluster, and the faults that concern them.
 //!
-//! `dir` is a pair with roles. `site` runs once and reloads. `hosts` lies on every node, and names the primary of `dir`.
+//! `dir` is a pair with roles. `site` runs once and reloads. `hosts` is on every node, and names the primary of `dir`.
 
 use super::set_dir;
 use crate::build::SimSpecBuilder;
@@ -36,7 +36,8 @@ pub fn add_file_services(spec: Spec) -> Spec {
         shorten_timeouts(resource);
     }
     let clone = builder.add_clone("dirs", "dir");
-    (clone.max, clone.promotable) = (Some(2), Some(Promotable { max: 1, per_node: 1 }));
+    clone.max = Some(2);
+    clone.promotable = Some(Promotable { max: 1, per_node: 1 });
     let any_node = Location::new("dirs", NodeSelector::Labels(BTreeMap::new()));
     let promoted_location =
         Location { role: Some(Role::Promoted), strength: Strength::Preferred, weight: 10, ..any_node };
@@ -59,16 +60,17 @@ pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
             None => Some(spec.nodes.keys().cloned().collect()),
         };
         let Some(eligible_nodes) = eligible_nodes else { continue };
-        let (command, promotable) = (vec![set_dir(&id)], id.name() == "dir");
-        let file = |template: &str, name| {
-            (set_dir(&id) + name, FileSource { template: template.into(), ..FileSource::default() })
-        };
-        let files = [file(SHARED_TEMPLATE, "1"), file(id.name(), "2")].into();
+        let dir = set_dir(&id);
+        let files =
+            [(format!("{dir}1"), file_source(SHARED_TEMPLATE)), (format!("{dir}2"), file_source(id.name()))].into();
+        let command = vec![dir];
+        let promotable = id.name() == "dir";
+        let role_command = if promotable { Some(command.clone()) } else { None };
         let set = FileSet {
             parts: vec![FileSetPart { files, check: Some(command.clone()), ..FileSetPart::default() }],
             promotable,
-            promote_if: promotable.then(|| command.clone()),
-            rejoin: promotable.then(|| command.clone()),
+            promote_if: role_command.clone(),
+            rejoin: role_command,
             on_change: if promotable { OnChange::Restart } else { OnChange::Command(command) },
             eligible_nodes: eligible_nodes.into_iter().map(|node| (node, Vec::new())).collect(),
             ..FileSet::default()
@@ -77,6 +79,10 @@ pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
     }
     assert!(analyze_file_sets(&mut file_sets).values().all(Result::is_ok), "the templates are right");
     spec.files = Arc::new(file_sets);
+}
+
+fn file_source(template: &str) -> FileSource {
+    FileSource { template: template.into(), ..FileSource::default() }
 }
 
 /// Lets the sets follow other changes of the spec.
@@ -116,11 +122,11 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
 pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
     let mut faults = Vec::new();
     for number in 0..rng.range(1, 7) {
-        let (host, at) = (rng.index_below(host_count), rng.range(from, to));
-        let template_change = |marker| Fault::TemplateChange(format!("{marker} {number}"));
+        let host = rng.index_below(host_count);
+        let at = rng.range(from, to);
         let fault = match rng.range(0, 10) {
-            0 => template_change(FAILS_CHECK_MARKER),
-            1 => template_change(FAILS_READER_MARKER),
+            0 => Fault::TemplateChange(format!("{FAILS_CHECK_MARKER} {number}")),
+            1 => Fault::TemplateChange(format!("{FAILS_READER_MARKER} {number}")),
             2 => Fault::TemplateChange("first".into()),
             3 => Fault::DiskFull { host, duration_ms: rng.range(500, 9_000) },
             4 => Fault::Move { resource: rng.pick(&["dir", "site"]).to_string().into(), host },
@@ -129,7 +135,7 @@ pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut R
                 let crash =
                     Fault::CrashWhileWriting { host, steps: rng.range(1, 40) as u32, cuts_power: rng.one_in(3) };
                 faults.push(PlannedFault { at_ms: at, fault: crash });
-                template_change("good")
+                Fault::TemplateChange(format!("good {number}"))
             }
         };
         faults.push(PlannedFault { at_ms: at, fault });

@@ -12,9 +12,9 @@ use super::world::{Sim, SimEvent};
 use crate::world::agents::{Behavior, RunningAction, instance_service_id};
 use hafen_files::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER, InMemoryFileHost};
 use hafen_files::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer, Job};
-use hafen_model::{ActionKind, AgentRequest, FileSetId, ResourceId};
+use hafen_model::{ActionKind, AgentRequest, FileSetId, FileStatus, ResourceId};
 use hafen_reconcile::Event;
-use hafen_state::FileReportRecord;
+use hafen_state::State;
 use std::collections::BTreeMap;
 
 /// The files of a host.
@@ -28,7 +28,7 @@ pub struct SimDisk {
     pub last_read: BTreeMap<ResourceId, String>,
 }
 
-/// The folder of the files of a set.
+/// The directory of the files of a set.
 pub fn set_dir(set: &FileSetId) -> String {
     format!("/etc/{}/", set.name())
 }
@@ -39,7 +39,8 @@ impl Sim {
         let disk = &mut self.hosts[host].disk;
         disk.memory.is_full = disk.full_until > self.now;
         let result = work(&mut disk.memory);
-        let (died, cuts_power) = (disk.memory.steps_left.take_if(|steps| *steps == 0).is_some(), disk.cuts_power);
+        let died = disk.memory.steps_left.take_if(|steps| *steps == 0).is_some();
+        let cuts_power = disk.cuts_power;
         if disk.memory.read_by_prefix("/").contains(FAILS_CHECK_MARKER) {
             self.report_violation(Invariant::Files, format!("a file that fails its check lies on n{}", host + 1));
         }
@@ -51,7 +52,7 @@ impl Sim {
                 Fault::DaemonKilled { host, duration_ms: downtime_ms }
             });
         }
-        (!died).then_some(result)
+        if died { None } else { Some(result) }
     }
 
     pub fn run_file_job(&mut self, host: usize, daemon_id: u64, job: &Job) {
@@ -72,7 +73,8 @@ impl Sim {
         mode: &mut Behavior,
     ) -> Result<Option<InstalledFiles>, ()> {
         let Some(files) = &request.files else { return Ok(None) };
-        let (resource, id) = (&request.instance.resource, FileSetId::from(&request.instance.resource));
+        let resource = &request.instance.resource;
+        let id = FileSetId::from(resource);
         let is_running =
             self.hosts[host].services.contains_key(&instance_service_id(&request.instance, &request.definition));
         let reads_files = request.kind != ActionKind::Start || !is_running;
@@ -91,7 +93,9 @@ impl Sim {
         let disk = &mut self.hosts[host].disk;
         let text = disk.memory.read_by_prefix(&set_dir(&id));
         if reads_files {
-            *mode = if text.contains(FAILS_READER_MARKER) { Behavior::Fails } else { *mode };
+            if text.contains(FAILS_READER_MARKER) {
+                *mode = Behavior::Fails;
+            }
             disk.last_read.insert(resource.clone(), text);
         }
         Ok(Some(installed))
@@ -104,10 +108,11 @@ impl Sim {
         self.with_disk(host, |memory| Installer::open(memory, id)?.confirm_loaded(installed, files.role));
     }
 
-    /// Ends the faults of all disks, and mends a bad template.
+    /// Ends the faults of all disks, and fixes a bad template.
     pub fn end_file_faults(&mut self) {
         for host in &mut self.hosts {
-            (host.disk.full_until, host.disk.memory.steps_left) = (0, None);
+            host.disk.full_until = 0;
+            host.disk.memory.steps_left = None;
         }
         if manifests::has_bad_template(&self.spec) {
             set_template_text(&mut self.spec, "mended");
@@ -120,25 +125,24 @@ impl Sim {
         let state = self.newest_state();
         let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::has_bad_template(spec))?;
         // A crash during a trial is blamed on the files, and only an operator or a commit ends that.
-        let blames_files = |record: &FileReportRecord| {
-            record.report.status == hafen_model::FileStatus::Refused(FAILED_ON_TRIAL_MESSAGE.into())
-        };
-        if state.file_reports.values().flat_map(BTreeMap::values).any(blames_files) {
+        let failed_on_trial = FileStatus::Refused(FAILED_ON_TRIAL_MESSAGE.into());
+        if state.file_reports.values().flat_map(BTreeMap::values).any(|record| record.report.status == failed_on_trial)
+        {
             return None;
         }
-        let is_waiting_for_service = |status: Option<&_>| matches!(status, Some(hafen_model::FileStatus::Waiting(name)) if state.serving_primary(name).is_none());
-        if let Some(files) = state.unsettled_files().iter().find(|files| !is_waiting_for_service(files.status)) {
+        if let Some(files) = state.unsettled_files().iter().find(|files| !is_waiting_for_primary(state, files.status)) {
             return Some(files.to_string());
         }
         for host in self.hosts.iter().filter(|host| host.is_up && host.exclusion.is_none()) {
             for id in manifests::set_ids() {
-                let (disk, claim) = (&host.disk, state.claim_using_files(&id, &host.name).map(|(_, claim)| claim));
+                let disk = &host.disk;
                 let Some(expected) = manifests::expected_content(spec, state, &id, &host.name) else { continue };
                 let loaded = match id.resource() {
                     None => disk.memory.last_on_change_input.get(&id),
-                    Some(resource) => {
-                        claim.filter(|claim| !claim.found_by_probe).and_then(|_| disk.last_read.get(resource))
-                    }
+                    Some(resource) => match state.claim_using_files(&id, &host.name) {
+                        Some((_, claim)) if !claim.found_by_probe => disk.last_read.get(resource),
+                        Some(_) | None => None,
+                    },
                 };
                 let on_disk = disk.memory.read_by_prefix(&set_dir(&id));
                 if on_disk != expected || loaded.is_some_and(|loaded| *loaded != expected) {
@@ -151,4 +155,9 @@ impl Sim {
         }
         None
     }
+}
+
+/// Whether files cannot be rendered, because they name the primary of a service that has none.
+fn is_waiting_for_primary(state: &State, status: Option<&FileStatus>) -> bool {
+    matches!(status, Some(FileStatus::Waiting(name)) if state.serving_primary(name).is_none())
 }

@@ -1,12 +1,12 @@
 //! DRBD 8.4 on two simulated hosts, with `fencing resource-and-stonith`.
 
-use super::disk_id;
 use super::tasks::GuestTaskKind;
+use super::{SimHostError, disk_id};
 use crate::world::Sim;
-use hafen_guest::{DrbdDiskState, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestResult, VolumeStage};
+use hafen_guest::{DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestResult, VolumeStage};
 use hafen_model::spec::guest::SizeMib;
 
-/// A volume.
+/// The data and DRBD's metadata on one volume.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct SimVolume {
     pub stage: VolumeStage,
@@ -40,15 +40,44 @@ pub(super) struct SimDrbdDevice {
     pub allows_two_primaries: bool,
     pub is_suspended: bool,
     pub is_detached: bool,
-    /// Whether the peer is primary, and its copy, as last reported at the time `heard`.
-    peer: Option<(bool, DrbdDiskState)>,
+    /// The peer, as it last reported itself at `peer_heard_at`. None: this device believes that it is disconnected.
+    peer: Option<DrbdPeer>,
     peer_heard_at: u64,
     is_standalone: bool,
     discards_data: bool,
     sync_ends_at: Option<u64>,
 }
 
+/// One end of a connection that is being established.
+#[derive(Clone, Copy)]
+struct Endpoint {
+    device: SimDrbdDevice,
+    volume: SimVolume,
+}
+
+impl Endpoint {
+    /// Whether DRBD would resync from this end to the other.
+    fn is_newer_than(self, peer: Self) -> bool {
+        if self.volume.disk_state == DrbdDiskState::Inconsistent || self.device.is_detached {
+            return false;
+        }
+        if peer.volume.disk_state == DrbdDiskState::Inconsistent {
+            return true;
+        }
+        if self.volume.is_ahead && peer.volume.is_ahead {
+            return peer.device.discards_data && !self.device.discards_data;
+        }
+        self.volume.is_ahead
+    }
+
+    /// Whether a resync must not overwrite this end. A primary without a usable disk has nothing to lose.
+    fn is_primary_with_data(self) -> bool {
+        self.device.is_primary && !self.device.is_detached && self.volume.disk_state != DrbdDiskState::Inconsistent
+    }
+}
+
 impl Sim {
+    /// The other host with a replica. None: this host has none.
     pub(super) fn drbd_peer(&self, host: usize) -> Option<usize> {
         let storage = &self.spec.guests.all.values().next()?.disks.get(&disk_id())?.location;
         storage.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
@@ -56,10 +85,18 @@ impl Sim {
 
     fn disk_state_on(&self, host: usize) -> DrbdDiskState {
         let hypervisor = &self.hosts[host].hypervisor;
-        hypervisor
-            .volume
-            .filter(|_| hypervisor.drbd.is_some_and(|device| !device.is_detached))
-            .map_or(DrbdDiskState::Diskless, |device| device.disk_state)
+        match (hypervisor.drbd, hypervisor.volume) {
+            (Some(device), Some(volume)) if !device.is_detached => volume.disk_state,
+            _ => DrbdDiskState::Diskless,
+        }
+    }
+
+    fn is_up_to_date(&self, host: usize) -> bool {
+        self.disk_state_on(host) == DrbdDiskState::UpToDate
+    }
+
+    fn believes_connected(&self, host: usize) -> bool {
+        self.hosts[host].hypervisor.drbd.is_some_and(|device| device.peer.is_some())
     }
 
     fn reachable_peer(&self, host: usize) -> Option<usize> {
@@ -74,9 +111,7 @@ impl Sim {
 
     /// The peer, if both believe that they are connected, and are.
     fn connected_peer(&self, host: usize) -> Option<usize> {
-        let believes_connected =
-            |host: usize| self.hosts[host].hypervisor.drbd.is_some_and(|device| device.peer.is_some());
-        self.reachable_peer(host).filter(|peer| believes_connected(host) && believes_connected(*peer))
+        self.reachable_peer(host).filter(|peer| self.believes_connected(host) && self.believes_connected(*peer))
     }
 
     fn update_drbd(&mut self, host: usize, update: impl FnOnce(&mut SimDrbdDevice, &mut SimVolume)) {
@@ -87,10 +122,10 @@ impl Sim {
     }
 
     pub(super) fn drbd_status(&self, host: usize) -> Option<DrbdStatus> {
-        let SimDrbdDevice { is_primary: primary, allows_two_primaries, is_suspended, peer, is_standalone, .. } =
+        let SimDrbdDevice { is_primary, allows_two_primaries, is_suspended, peer, is_standalone, .. } =
             self.hosts[host].hypervisor.drbd?;
         Some(DrbdStatus {
-            is_primary: primary,
+            is_primary,
             disk_state: self.disk_state_on(host),
             peer,
             is_standalone,
@@ -104,16 +139,15 @@ impl Sim {
         if self.drbd_peer(host).is_none() {
             return self.guests.shared_volume.map(|volume| volume.last_write);
         }
-        let is_up_to_date = |host: &usize| self.disk_state_on(*host) == DrbdDiskState::UpToDate;
-        let source = [Some(host), self.connected_peer(host)].into_iter().flatten().find(is_up_to_date)?;
-        self.hosts[source]
-            .hypervisor
-            .volume
-            .filter(|_| self.drbd_status(host).is_some_and(|device| device.is_primary))
-            .map(|device| device.last_write)
+        if !self.drbd_status(host)?.is_primary {
+            return None;
+        }
+        let source =
+            [Some(host), self.connected_peer(host)].into_iter().flatten().find(|host| self.is_up_to_date(*host))?;
+        self.hosts[source].hypervisor.volume.map(|volume| volume.last_write)
     }
 
-    /// Whether the write is acknowledged.
+    /// Stores a write of the guest on all up-to-date replicas, and returns whether it is acknowledged.
     pub(super) fn store_write(&mut self, host: usize, write: u64) -> bool {
         let Some(replica) = self.drbd_status(host) else {
             return self.guests.shared_volume.as_mut().map(|volume| volume.last_write = write).is_some();
@@ -122,21 +156,19 @@ impl Sim {
         if replica.is_suspended || replica.peer.is_some() && peer.is_none() || self.readable_write(host).is_none() {
             return false;
         }
-        let up_to_date_hosts: Vec<_> = [Some(host), peer]
-            .into_iter()
-            .flatten()
-            .filter(|candidate| self.disk_state_on(*candidate) == DrbdDiskState::UpToDate)
-            .collect();
+        let up_to_date_hosts: Vec<_> =
+            [Some(host), peer].into_iter().flatten().filter(|candidate| self.is_up_to_date(*candidate)).collect();
         for host in &up_to_date_hosts {
             self.update_drbd(*host, |_, volume| {
-                (volume.last_write, volume.is_ahead) = (write, volume.is_ahead || up_to_date_hosts.len() == 1)
+                volume.last_write = write;
+                volume.is_ahead |= up_to_date_hosts.len() == 1;
             });
         }
         true
     }
 
     pub(super) fn break_disk(&mut self, host: usize) {
-        // With the last whole copy the data would be lost, whatever hafen does.
+        // The last complete replica never fails, because then the data would be lost whatever hafen does.
         let in_sync =
             self.connected_peer(host).is_some() && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
         if in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
@@ -149,33 +181,54 @@ impl Sim {
     fn exchange_drbd_state(&mut self, host: usize) {
         let Some(peer) = self.connected_peer(host) else { return };
         for (receiver, sender) in [(host, peer), (peer, host)] {
-            let (sender_state, now) =
-                (self.drbd_status(sender).map(|device| (device.is_primary, device.disk_state)), self.now);
-            self.update_drbd(receiver, |replica, _| (replica.peer, replica.peer_heard_at) = (sender_state, now));
+            let sender_state = self
+                .drbd_status(sender)
+                .map(|status| DrbdPeer { is_primary: status.is_primary, disk_state: status.disk_state });
+            let now = self.now;
+            self.update_drbd(receiver, |replica, _| {
+                replica.peer = sender_state;
+                replica.peer_heard_at = now;
+            });
         }
     }
 
+    /// Starts a resync from the peer, or completes one that is due.
+    fn tick_resync(&mut self, host: usize, peer: usize) {
+        let Some(source) = self.hypervisor(peer).volume else { return };
+        let Some(device) = self.hypervisor(host).drbd else { return };
+        let now = self.now;
+        let duration_ms = self.rng.range(100, 2_500);
+        let Some(ends_at) = device.sync_ends_at else {
+            return self.update_drbd(host, |replica, _| replica.sync_ends_at = Some(now + duration_ms));
+        };
+        if ends_at > now {
+            return;
+        }
+        self.update_drbd(host, |replica, volume| {
+            replica.sync_ends_at = None;
+            volume.last_write = source.last_write;
+            volume.disk_state = DrbdDiskState::UpToDate;
+        });
+        self.update_drbd(peer, |_, volume| {
+            volume.is_ahead = false;
+            volume.is_peer_outdated = false;
+        });
+    }
+
+    /// Lets a host resync, notice that its peer is lost, or connect.
     pub(super) fn tick_drbd(&mut self, host: usize) {
         let Some(own_device) = self.hypervisor(host).drbd else { return };
         if let Some(peer) = self.connected_peer(host) {
-            let source = self.hypervisor(peer).volume.filter(|_| self.disk_state_on(peer) == DrbdDiskState::UpToDate);
-            if let Some(source) = source.filter(|_| self.disk_state_on(host) == DrbdDiskState::Inconsistent) {
-                let (now, duration_ms) = (self.now, self.rng.range(100, 2_500));
-                self.update_drbd(host, |replica, _| _ = replica.sync_ends_at.get_or_insert(now + duration_ms));
-                if own_device.sync_ends_at.is_some_and(|at| at <= now) {
-                    self.update_drbd(host, |replica, volume| {
-                        (replica.sync_ends_at, volume.last_write, volume.disk_state) =
-                            (None, source.last_write, DrbdDiskState::UpToDate);
-                    });
-                    self.update_drbd(peer, |_, volume| (volume.is_ahead, volume.is_peer_outdated) = (false, false));
-                }
+            if self.is_up_to_date(peer) && self.disk_state_on(host) == DrbdDiskState::Inconsistent {
+                self.tick_resync(host, peer);
             }
             self.exchange_drbd_state(host);
         } else if own_device.peer.is_some() {
             if self.now > own_device.peer_heard_at + self.rng.range(500, 4_000) {
                 self.lose_peer(host);
             }
-        } else if let Some(peer) = self.reachable_peer(host).filter(|_| !own_device.is_standalone)
+        } else if !own_device.is_standalone
+            && let Some(peer) = self.reachable_peer(host)
             && self.hypervisor(peer).drbd.is_some_and(|peer_device| peer_device.peer.is_none())
         {
             self.connect_drbd([host, peer]);
@@ -185,54 +238,55 @@ impl Sim {
     fn lose_peer(&mut self, host: usize) {
         let freezes = self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
         self.update_drbd(host, |replica, _| {
-            (replica.peer, replica.sync_ends_at, replica.is_suspended) = (None, None, replica.is_suspended || freezes);
+            replica.peer = None;
+            replica.sync_ends_at = None;
+            replica.is_suspended |= freezes;
         });
         if freezes {
             self.begin_task(host, GuestTaskKind::FencePeerHandler);
         }
     }
 
-    /// The handler has ended.
+    /// Applies the exit code of the `fence-peer` handler.
     pub(super) fn apply_handler_verdict(&mut self, host: usize, verdict: FencePeerVerdict) {
         if verdict == FencePeerVerdict::ResumeWrites
             && self.drbd_status(host).is_some_and(|device| device.peer.is_none())
         {
-            self.update_drbd(host, |replica, volume| (replica.is_suspended, volume.is_peer_outdated) = (false, true));
+            self.update_drbd(host, |replica, volume| {
+                replica.is_suspended = false;
+                volume.is_peer_outdated = true;
+            });
         }
     }
 
+    fn endpoint(&self, host: usize) -> Option<Endpoint> {
+        let hypervisor = &self.hosts[host].hypervisor;
+        Some(Endpoint { device: hypervisor.drbd?, volume: hypervisor.volume? })
+    }
+
+    /// DRBD's handshake: it chooses the source of a resync, or refuses the connection.
     fn connect_drbd(&mut self, ends: [usize; 2]) {
-        let states = ends.map(|host| self.hosts[host].hypervisor.drbd.zip(self.hosts[host].hypervisor.volume));
-        let [Some(first), Some(second)] = states else { return };
-        let is_newer = |(own_device, own_volume): (SimDrbdDevice, SimVolume),
-                        (peer_device, peer_volume): (SimDrbdDevice, SimVolume)| match (
-            own_volume.is_ahead,
-            peer_volume.is_ahead,
-        ) {
-            _ if own_volume.disk_state == DrbdDiskState::Inconsistent || own_device.is_detached => false,
-            _ if peer_volume.disk_state == DrbdDiskState::Inconsistent => true,
-            (true, true) => peer_device.discards_data && !own_device.discards_data,
-            (is_ahead, _) => is_ahead,
-        };
-        let source = [is_newer(first, second), is_newer(second, first)].iter().position(|newer| *newer);
-        let is_split = source.is_none() && first.1.is_ahead && second.1.is_ahead;
-        // A primary without a disk has no copy that a sync could overwrite.
-        let overwrites_primary = source.map(|index| [second, first][index]).is_some_and(|(replica, volume)| {
-            replica.is_primary && !replica.is_detached && volume.disk_state != DrbdDiskState::Inconsistent
-        });
-        let is_refused = is_split
+        let [Some(first), Some(second)] = ends.map(|host| self.endpoint(host)) else { return };
+        // The index in `ends` of the host that has the newer data.
+        let source = [first.is_newer_than(second), second.is_newer_than(first)].iter().position(|is_newer| *is_newer);
+        let is_split_brain = source.is_none() && first.volume.is_ahead && second.volume.is_ahead;
+        let overwrites_primary = source.is_some_and(|index| [second, first][index].is_primary_with_data());
+        let is_refused = is_split_brain
             || overwrites_primary
-            || first.0.allows_two_primaries != second.0.allows_two_primaries
-            || first.0.is_primary && second.0.is_primary && !first.0.allows_two_primaries;
+            || first.device.allows_two_primaries != second.device.allows_two_primaries
+            || (first.device.is_primary && second.device.is_primary && !first.device.allows_two_primaries);
         for (index, host) in ends.into_iter().enumerate() {
             self.update_drbd(host, |replica, volume| {
-                (replica.is_standalone, replica.discards_data) = (is_refused, false);
+                replica.is_standalone = is_refused;
+                replica.discards_data = false;
                 if is_refused {
                     return;
                 }
-                (replica.peer, replica.is_suspended) = (Some((false, DrbdDiskState::Inconsistent)), false);
+                replica.peer = Some(DrbdPeer { is_primary: false, disk_state: DrbdDiskState::Inconsistent });
+                replica.is_suspended = false;
                 if source == Some(1 - index) {
-                    (volume.disk_state, volume.is_ahead) = (DrbdDiskState::Inconsistent, false);
+                    volume.disk_state = DrbdDiskState::Inconsistent;
+                    volume.is_ahead = false;
                 } else if volume.disk_state != DrbdDiskState::Inconsistent && !replica.is_detached {
                     volume.disk_state = DrbdDiskState::UpToDate;
                 }
@@ -243,14 +297,14 @@ impl Sim {
     }
 
     pub(super) fn run_drbd_request(&mut self, host: usize, request: DrbdRequest) -> GuestResult {
-        let (replica, peer) = (self.drbd_status(host), self.connected_peer(host));
+        let replica = self.drbd_status(host);
+        let peer = self.connected_peer(host);
         let in_use = self.hypervisor(host).process.is_some();
         match (request, replica) {
             (DrbdRequest::Format, None) => {
-                self.hypervisor(host)
-                    .volume
-                    .iter_mut()
-                    .for_each(|volume| *volume = SimVolume { stage: volume.stage, ..SimVolume::new(volume.size) });
+                if let Some(volume) = &mut self.hypervisor(host).volume {
+                    *volume = SimVolume { stage: volume.stage, ..SimVolume::new(volume.size) };
+                }
             }
             (DrbdRequest::Up, None) => {
                 self.hypervisor(host).drbd = Some(SimDrbdDevice::default());
@@ -274,11 +328,16 @@ impl Sim {
                 self.hypervisor(host).drbd = None;
             }
             (DrbdRequest::Connect { discard }, Some(_)) => {
-                self.update_drbd(host, |replica, _| (replica.is_standalone, replica.discards_data) = (false, discard));
+                self.update_drbd(host, |replica, _| {
+                    replica.is_standalone = false;
+                    replica.discards_data = discard;
+                });
             }
             (DrbdRequest::Disconnect, Some(_)) => {
                 self.update_drbd(host, |replica, _| {
-                    (replica.peer, replica.is_standalone, replica.discards_data) = (None, true, false)
+                    replica.peer = None;
+                    replica.is_standalone = true;
+                    replica.discards_data = false;
                 });
             }
             (DrbdRequest::Promote { force }, Some(replica)) => self.promote_drbd(host, replica, force)?,
@@ -286,8 +345,7 @@ impl Sim {
                 self.update_drbd(host, |replica, _| replica.is_primary = false);
             }
             (DrbdRequest::AllowTwo(allowed), Some(device))
-                if allowed
-                    || !(device.is_primary && device.peer.is_some_and(|(is_peer_primary, _)| is_peer_primary)) =>
+                if allowed || !(device.is_primary && device.peer.is_some_and(|peer| peer.is_primary)) =>
             {
                 for host in [Some(host), peer].into_iter().flatten() {
                     self.update_drbd(host, |replica, _| replica.allows_two_primaries = allowed);
@@ -295,10 +353,13 @@ impl Sim {
             }
             (DrbdRequest::ResumeWrites, Some(_)) => self.update_drbd(host, |replica, _| replica.is_suspended = false),
             (DrbdRequest::Abandon, Some(_)) => {
-                self.update_drbd(host, |replica, _| (replica.is_detached, replica.is_suspended) = (true, false));
+                self.update_drbd(host, |replica, _| {
+                    replica.is_detached = true;
+                    replica.is_suspended = false;
+                });
             }
             (DrbdRequest::Resize(_), Some(_)) => {}
-            _ => return Err(format!("DRBD refuses {request:?}")),
+            _ => return Err(SimHostError::DrbdRefuses(request).into()),
         }
         self.exchange_drbd_state(host);
         Ok(())
@@ -314,12 +375,12 @@ impl Sim {
             DrbdDiskState::Outdated | DrbdDiskState::Inconsistent => force || replica.is_peer_up_to_date(),
             DrbdDiskState::Diskless => false,
         };
-        let is_second_primary = replica.peer.is_some_and(|(primary, _)| primary);
+        let is_second_primary = replica.peer.is_some_and(|peer| peer.is_primary);
         if !has_data
             || is_second_primary && !replica.allows_two_primaries
             || replica.peer.is_some() && self.connected_peer(host).is_none()
         {
-            return Err("DRBD refuses to promote".into());
+            return Err(SimHostError::DrbdRefusesPromotion.into());
         }
         if is_second_primary {
             self.check_two_primaries(host);
@@ -327,7 +388,9 @@ impl Sim {
         self.update_drbd(host, |own_device, volume| {
             own_device.is_primary = true;
             if !replica.is_peer_up_to_date() {
-                (volume.disk_state, volume.is_ahead, volume.is_peer_outdated) = (DrbdDiskState::UpToDate, true, true);
+                volume.disk_state = DrbdDiskState::UpToDate;
+                volume.is_ahead = true;
+                volume.is_peer_outdated = true;
             }
         });
         Ok(())

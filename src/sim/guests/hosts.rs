@@ -1,13 +1,14 @@
-//! Answers the calls of the work on a guest from the simulated world.
+//! Implements the traits of `hafen_guest` on the simulated world.
 
+use super::SimHostError;
 use super::drbd::SimVolume;
 use super::libvirt::SimLibvirtRequest;
 use super::tasks::{GuestTaskKind, REPLY_TIMEOUT_MS, TaskReplay, TaskReply};
 use crate::check::Invariant;
 use crate::world::Sim;
 use hafen_guest::{
-    DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestResult, GuestVolume,
-    LibvirtRequest, MigrationProgress, VolumeInfo, VolumeStage,
+    DiskReportError, DrbdRequest, DrbdStatus, GuestClusterView, GuestHost, GuestPeerRequest, GuestPeerResponse,
+    GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, StartKind, VolumeInfo, VolumeStage,
 };
 use hafen_model::spec::guest::{DiskImage, Guest, SizeMib};
 use hafen_model::{DiskId, LogIndex, NodeId, ResourceId};
@@ -24,11 +25,15 @@ impl Sim {
         }
     }
 
+    /// The state that a host has applied.
     fn local_state(&self, host: usize) -> Arc<State> {
-        Arc::clone(
-            &self.states
-                [self.hosts[host].daemon.as_ref().map_or(self.hosts[host].applied_index, |daemon| daemon.state_index)],
-        )
+        let host = &self.hosts[host];
+        let index = host.daemon.as_ref().map_or(host.applied_index, |daemon| daemon.state_index);
+        Arc::clone(&self.states[index])
+    }
+
+    fn is_storage_mounted(&self, host: usize) -> bool {
+        self.hosts[host].hypervisor.unmounted_until <= self.now
     }
 
     fn check_disk_not_created(&mut self, host: usize, verb: &str) {
@@ -61,7 +66,8 @@ impl TaskReplay<'_> {
     }
 
     fn update_volume(&self, volume: &GuestVolume, update: impl FnOnce(&mut SimVolume)) -> GuestResult {
-        self.perform(|sim| sim.volume_slot(self.host, volume).as_mut().map(update).ok_or("it is not there".to_owned()))?
+        let updated = self.perform(|sim| sim.volume_slot(self.host, volume).as_mut().map(update))?;
+        Ok(updated.ok_or(SimHostError::NoVolume)?)
     }
 }
 
@@ -77,8 +83,9 @@ impl GuestClusterView for TaskReplay<'_> {
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
         let sent = self.perform(|sim| {
-            let (node, boot, id) =
-                (sim.hosts[self.host].name.clone(), sim.boot_id(self.host), sim.await_proposal(self.task_id));
+            let node = sim.hosts[self.host].name.clone();
+            let boot = sim.boot_id(self.host);
+            let id = sim.await_proposal(self.task_id);
             let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
             sim.propose(self.host, 0, id, vec![command], None);
         });
@@ -90,7 +97,7 @@ impl GuestClusterView for TaskReplay<'_> {
         }
     }
 
-    fn ask_peer(&self, node: &NodeId, _: &ResourceId, question: GuestPeerRequest) -> Result<GuestResult, String> {
+    fn ask_peer(&self, node: &NodeId, _: &ResourceId, question: GuestPeerRequest) -> GuestResult<GuestPeerResponse> {
         self.perform(|sim| {
             let other = sim.host_index(node);
             sim.await_proposal(self.task_id);
@@ -100,7 +107,7 @@ impl GuestClusterView for TaskReplay<'_> {
         })?;
         match self.await_reply() {
             Some(TaskReply::Node(result)) => Ok(result),
-            Some(TaskReply::Log(_)) | None => Err("it does not answer".into()),
+            Some(TaskReply::Log(_)) | None => Err(SimHostError::PeerSilent.into()),
         }
     }
 }
@@ -115,7 +122,7 @@ impl GuestHost for TaskReplay<'_> {
         self.sleep((time.as_millis() as u64).max(150))
     }
 
-    fn has_process(&self, _: &Guest) -> Result<bool, String> {
+    fn has_process(&self, _: &Guest) -> GuestResult<bool> {
         self.query(|sim| sim.hypervisor(self.host).process.is_some())
     }
 
@@ -123,7 +130,7 @@ impl GuestHost for TaskReplay<'_> {
         self.perform(|sim| sim.set_process(self.host, None))
     }
 
-    fn is_marked_unresumed(&self) -> Result<bool, String> {
+    fn is_marked_unresumed(&self) -> GuestResult<bool> {
         self.query(|sim| sim.hypervisor(self.host).is_marked)
     }
 
@@ -131,7 +138,7 @@ impl GuestHost for TaskReplay<'_> {
         self.perform(|sim| sim.hypervisor(self.host).is_marked = marked)
     }
 
-    fn prepare_host(&self, _: &Guest, _: bool) -> GuestResult {
+    fn prepare_host(&self, _: &Guest, _: StartKind) -> GuestResult {
         self.call_libvirt(SimLibvirtRequest::Ask)
     }
 
@@ -146,17 +153,17 @@ impl GuestHost for TaskReplay<'_> {
         }
     }
 
-    fn is_paused(&self, _: &Guest) -> Result<bool, String> {
+    fn is_paused(&self, _: &Guest) -> GuestResult<bool> {
         self.call_libvirt(SimLibvirtRequest::Ask)?;
         self.query(|sim| sim.hypervisor(self.host).process.map(|process| process.is_paused))?
-            .ok_or("no such domain".into())
+            .ok_or(SimHostError::NoDomain.into())
     }
 
-    fn begin_migration(&self, _: &Guest, to: &NodeId, ticket: LogIndex) -> GuestResult {
-        self.perform(|sim| sim.begin_transfer(self.host, sim.host_index(to), ticket))?
+    fn begin_migration(&self, _: &Guest, to: &NodeId, migration_id: LogIndex) -> GuestResult {
+        self.perform(|sim| sim.begin_transfer(self.host, sim.host_index(to), migration_id))?
     }
 
-    fn last_migration(&self) -> Result<Option<(LogIndex, MigrationProgress)>, String> {
+    fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
         self.query(|sim| sim.hypervisor(self.host).last_move.clone())
     }
 
@@ -164,12 +171,12 @@ impl GuestHost for TaskReplay<'_> {
         self.query(|sim| sim.hypervisor(self.host).last_move = None)
     }
 
-    fn find_volume(&self, volume: &GuestVolume) -> Result<Option<VolumeInfo>, String> {
+    fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {
         self.query(|sim| {
-            let is_mounted = sim.hosts[self.host].hypervisor.unmounted_until <= sim.now;
-            sim.volume_slot(self.host, volume)
-                .filter(|_| is_mounted)
-                .map(|stored| VolumeInfo { stage: Some(stored.stage), size: stored.size })
+            if !sim.is_storage_mounted(self.host) {
+                return None;
+            }
+            sim.volume_slot(self.host, volume).map(|stored| VolumeInfo { stage: Some(stored.stage), size: stored.size })
         })
     }
 
@@ -201,7 +208,7 @@ impl GuestHost for TaskReplay<'_> {
         None
     }
 
-    fn fetch_image(&self, _: &DiskImage) -> Result<SizeMib, String> {
+    fn fetch_image(&self, _: &DiskImage) -> GuestResult<SizeMib> {
         Ok(SizeMib(1))
     }
 
@@ -221,20 +228,19 @@ impl GuestHost for TaskReplay<'_> {
         self.perform(|sim| sim.guests.storage_token = Some(token))
     }
 
-    fn read_share_token(&self, _: &GuestVolume) -> Result<Option<LogIndex>, String> {
-        self.query(|sim| {
-            sim.guests.storage_token.filter(|_| sim.hosts[self.host].hypervisor.unmounted_until <= sim.now)
-        })
+    fn read_share_token(&self, _: &GuestVolume) -> GuestResult<Option<LogIndex>> {
+        self.query(|sim| if sim.is_storage_mounted(self.host) { sim.guests.storage_token } else { None })
     }
 
-    fn drbd_status(&self, _: &GuestVolume) -> Result<Option<DrbdStatus>, String> {
+    fn drbd_status(&self, _: &GuestVolume) -> GuestResult<Option<DrbdStatus>> {
         self.query(|sim| sim.drbd_status(self.host))
     }
 
     fn drbd(&self, _: &GuestVolume, request: DrbdRequest) -> GuestResult {
         self.perform(|sim| {
             let result = sim.run_drbd_request(self.host, request);
-            sim.trace_step(|| format!("n{} tells DRBD {request:?}: {result:?}", self.host + 1));
+            let shown = result.as_ref().map_err(ToString::to_string);
+            sim.trace_step(|| format!("n{} tells DRBD {request:?}: {shown:?}", self.host + 1));
             result
         })?
     }

@@ -1,7 +1,8 @@
 //! libvirt on a simulated host: it hangs and acts late, and a move can end differently at its two ends.
 
+use super::SimHostError;
 use crate::world::Sim;
-use hafen_guest::{GuestResult, MigrationProgress};
+use hafen_guest::{GuestResult, MigrationError, MigrationProgress};
 use hafen_model::LogIndex;
 use hafen_model::planted::{Planted, planted};
 
@@ -41,7 +42,7 @@ impl Sim {
     pub(super) fn run_libvirt_request(&mut self, host: usize, request: SimLibvirtRequest) -> GuestResult {
         if self.hosts[host].hypervisor.hangs_until > self.now {
             self.hypervisor(host).delayed_requests.push(request);
-            return Err("libvirt does not answer".into());
+            return Err(SimHostError::LibvirtHangs.into());
         }
         let process = self.hypervisor(host).process;
         match (request, process) {
@@ -57,41 +58,41 @@ impl Sim {
             (SimLibvirtRequest::AbortMove, _) if self.hypervisor(host).transfer.is_some() => {
                 self.end_transfer(host, false)
             }
-            _ => return Err(format!("libvirt refuses {request:?}")),
+            _ => return Err(SimHostError::LibvirtRefuses(request).into()),
         }
         Ok(())
     }
 
-    pub(super) fn begin_transfer(&mut self, host: usize, to: usize, ticket: LogIndex) -> GuestResult {
+    /// Starts to send the guest's memory to another host.
+    pub(super) fn begin_transfer(&mut self, host: usize, to: usize, migration_id: LogIndex) -> GuestResult {
         if self.hypervisor(host).transfer.is_some() {
-            return Err("the last move has not ended".into());
+            return Err(MigrationError::PreviousStillRuns.into());
         }
-        let (boot, ends_at) = (self.hosts[to].boot_count, self.now + self.rng.range(100, 1_200));
-        let transfer = MemoryTransfer { target_host: to, target_boot: boot, ends_at, is_ack_lost: false };
-        let can_begin = self.can_transfer(host, transfer) && self.hypervisor(to).process.is_none();
-        if can_begin {
+        let transfer = MemoryTransfer {
+            target_host: to,
+            target_boot: self.hosts[to].boot_count,
+            ends_at: self.now + self.rng.range(100, 1_200),
+            is_ack_lost: false,
+        };
+        let progress = if self.can_transfer(host, transfer) && self.hypervisor(to).process.is_none() {
             self.set_process(to, Some(SimulatedQemu { is_incoming: true, ..NEW_PROCESS }));
-        }
-        let state = if can_begin {
+            self.hypervisor(host).transfer = Some(transfer);
             MigrationProgress::Running
         } else {
-            MigrationProgress::Ended(Err("the target refuses".into()))
+            MigrationProgress::Ended(Err(SimHostError::TargetRefuses.into()))
         };
-        let hypervisor = self.hypervisor(host);
-        (hypervisor.last_move, hypervisor.transfer) = (Some((ticket, state)), can_begin.then_some(transfer));
+        self.hypervisor(host).last_move = Some((migration_id, progress));
         Ok(())
     }
 
-    fn can_transfer(
-        &self,
-        host: usize,
-        MemoryTransfer { target_host: to, target_boot: boot, .. }: MemoryTransfer,
-    ) -> bool {
-        let is_target_up =
-            self.hosts[to].is_up && self.hosts[to].boot_count == boot && self.hosts[to].paused_until <= self.now;
+    fn can_transfer(&self, host: usize, transfer: MemoryTransfer) -> bool {
+        let to = transfer.target_host;
+        let target = &self.hosts[to];
+        let is_target_up = target.is_up && target.boot_count == transfer.target_boot && target.paused_until <= self.now;
         is_target_up && self.can_reach(host, to) && self.can_reach(to, host) && self.readable_write(to).is_some()
     }
 
+    /// Ends a process that has shut down, carries out delayed requests, and completes a transfer that is due.
     pub(super) fn tick_libvirt(&mut self, host: usize) {
         if self.hypervisor(host).process.is_some_and(|qemu| qemu.ends_at.is_some_and(|at| at <= self.now)) {
             self.set_process(host, None);
@@ -108,15 +109,16 @@ impl Sim {
         if transfer.ends_at > self.now {
             return;
         }
-        let Some(source) = source.filter(|_| is_incoming && self.can_transfer(host, transfer)) else {
-            return self.end_transfer(host, false);
+        let source = match source {
+            Some(source) if is_incoming && self.can_transfer(host, transfer) => source,
+            Some(_) | None => return self.end_transfer(host, false),
         };
         self.set_process(
             transfer.target_host,
             Some(SimulatedQemu { last_seen_write: source.last_seen_write, ..NEW_PROCESS }),
         );
         if std::mem::take(&mut self.guests.loses_next_ack) {
-            // The source gives up after a while, and lets its guest go on.
+            // The source gives up after a while, and resumes its guest.
             let ends_at = self.now + self.rng.range(200, 1_000);
             self.hypervisor(host).transfer = Some(MemoryTransfer { ends_at, is_ack_lost: true, ..transfer });
             self.set_process(host, Some(SimulatedQemu { is_paused: true, ..source }));
@@ -142,7 +144,8 @@ impl Sim {
             self.resume_guest(host);
         }
         if let Some((_, state @ MigrationProgress::Running)) = &mut self.hypervisor(host).last_move {
-            *state = MigrationProgress::Ended(if succeeded { Ok(()) } else { Err("the transfer failed".into()) });
+            *state =
+                MigrationProgress::Ended(if succeeded { Ok(()) } else { Err(SimHostError::TransferFailed.into()) });
         }
     }
 }

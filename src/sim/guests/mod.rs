@@ -1,7 +1,7 @@
 //! A guest in the simulated world. The real `guest::Work` runs on simulated hosts.
 //!
-//! `tasks` runs that work step by step, `hosts` answers its calls, `libvirt` and `drbd` behave as they were measured, and
-//! `schedule` has the cluster and its faults. This file has what a host holds, and the checks.
+//! `tasks` runs it step by step, `hosts` answers its calls, `libvirt` and `drbd` model the measured behaviour of those
+//! programs, and `schedule` has the cluster and its faults. This file has the state of a host, and the checks.
 
 mod drbd;
 mod hosts;
@@ -18,7 +18,7 @@ use super::check::Invariant;
 use super::world::Sim;
 use crate::world::agents::{RunningService, ServiceId};
 use crate::world::machines::SimHost;
-use hafen_guest::MigrationProgress;
+use hafen_guest::{GuestError, MigrationProgress};
 use hafen_model::{DiskId, LogIndex, ResourceId};
 use hafen_state::Phase;
 use std::collections::BTreeMap;
@@ -34,22 +34,56 @@ fn disk_id() -> DiskId {
     DISK_NAME.into()
 }
 
+/// A failure of a simulated host.
+#[derive(Debug, thiserror::Error)]
+enum SimHostError {
+    /// Not a failure: it ends the current step of a task. Nobody sees the result of that run.
+    #[error("the step is over")]
+    StepOver,
+    #[error("it does not answer")]
+    PeerSilent,
+    #[error("it is not there")]
+    NoVolume,
+    #[error("no such domain")]
+    NoDomain,
+    #[error("libvirt does not answer")]
+    LibvirtHangs,
+    #[error("libvirt refuses {0:?}")]
+    LibvirtRefuses(libvirt::SimLibvirtRequest),
+    #[error("the target refuses")]
+    TargetRefuses,
+    #[error("the transfer failed")]
+    TransferFailed,
+    #[error("`virsh` was killed")]
+    VirshKilled,
+    #[error("DRBD refuses {0:?}")]
+    DrbdRefuses(hafen_guest::DrbdRequest),
+    #[error("DRBD refuses to promote")]
+    DrbdRefusesPromotion,
+}
+
+impl From<SimHostError> for GuestError {
+    fn from(error: SimHostError) -> Self {
+        Self::host(error)
+    }
+}
+
 /// What all hosts share.
 #[derive(Clone, Default)]
 pub struct GuestWorld {
     pub tasks: BTreeMap<u64, GuestTask>,
-    /// The disk, if it lies in a folder.
+    /// The disk, if it is a file in a shared directory.
     shared_volume: Option<drbd::SimVolume>,
     storage_token: Option<LogIndex>,
     /// The last write that was acknowledged to the guest. Writes are numbered.
     last_acked_write: u64,
     /// How often the guest has booted.
     pub boot_count: u64,
-    /// The next move ends well at its target, and its source never hears of that.
+    /// The next migration succeeds at its target, but the acknowledgement does not reach its source.
     loses_next_ack: bool,
 }
 
-/// What one host has of the guest.
+/// The state of libvirt and DRBD on one host.
 #[derive(Debug, Clone, Default)]
 pub struct Hypervisor {
     process: Option<libvirt::SimulatedQemu>,
@@ -60,7 +94,7 @@ pub struct Hypervisor {
     hangs_until: u64,
     delayed_requests: Vec<libvirt::SimLibvirtRequest>,
     unmounted_until: u64,
-    /// Its copy of a pair. This alone outlives a boot.
+    /// Its replica of the disk. Only this survives a reboot.
     volume: Option<drbd::SimVolume>,
     drbd: Option<drbd::SimDrbdDevice>,
 }
@@ -93,33 +127,38 @@ impl Sim {
         }
     }
 
-    /// Sets the process of a host, and shows it to the checks of all services.
+    /// Sets the guest's process on a host. Once it has run, it also counts as a service, so that the general checks see it.
     fn set_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
         self.hypervisor(host).process = process;
-        let (service_id, has_run) = (ServiceId::from(GUEST_NAME), process.is_some_and(|process| process.has_run));
+        let service_id = ServiceId::from(GUEST_NAME);
         let definition = self.newest_state().current_definition(&guest_id()).map(|(_, definition)| definition.clone());
-        match definition.filter(|_| has_run) {
-            Some(current_definition) => {
-                let service = RunningService {
-                    promoted: false,
-                    definition: current_definition,
-                    is_exempt: false,
-                    started_by_hand_at: None,
-                    moved_by_hand_at: None,
-                };
-                self.hosts[host].services.insert(service_id, service);
-            }
-            None if self.hosts[host].services.contains_key(&service_id) => self.kill_service(host, &service_id),
-            None => {}
+        if process.is_some_and(|process| process.has_run)
+            && let Some(definition) = definition
+        {
+            let service = RunningService {
+                promoted: false,
+                definition,
+                is_exempt: false,
+                started_by_hand_at: None,
+                moved_by_hand_at: None,
+            };
+            self.hosts[host].services.insert(service_id, service);
+        } else if self.hosts[host].services.contains_key(&service_id) {
+            self.kill_service(host, &service_id);
         }
     }
 
-    /// The process on a host goes on. Checks that it is the only one, and that it has all acknowledged writes.
+    /// Whether a host has a process of the guest that is not paused.
+    fn guest_runs_on(&self, host: usize) -> bool {
+        self.hosts[host].hypervisor.process.is_some_and(|process| !process.is_paused)
+    }
+
+    /// Resumes the process on a host. Checks that it is the only one, and that it has all acknowledged writes.
     fn resume_guest(&mut self, host: usize) {
         let Some(process) = self.hypervisor(host).process else { return };
-        let (host_number, last_acked_write) = (host + 1, self.guests.last_acked_write);
-        let is_running = |other: &usize| self.hosts[*other].hypervisor.process.is_some_and(|qemu| !qemu.is_paused);
-        if let Some(other) = (0..self.hosts.len()).filter(|other| *other != host).find(is_running) {
+        let host_number = host + 1;
+        let last_acked_write = self.guests.last_acked_write;
+        if let Some(other) = (0..self.hosts.len()).find(|other| *other != host && self.guest_runs_on(*other)) {
             self.report_violation(
                 Invariant::Guests,
                 format!("the guest goes on on n{host_number} while it runs on n{}", other + 1),
@@ -151,37 +190,33 @@ impl Sim {
 
     fn write_from_guest(&mut self, host: usize) {
         let write = self.guests.last_acked_write + 1;
-        if self.hypervisor(host).process.is_some_and(|process| !process.is_paused) && self.store_write(host, write) {
+        if self.guest_runs_on(host) && self.store_write(host, write) {
             self.guests.last_acked_write = write;
-            self.hypervisor(host).process.iter_mut().for_each(|process| process.last_seen_write = Some(write));
+            if let Some(process) = &mut self.hypervisor(host).process {
+                process.last_seen_write = Some(write);
+            }
         }
     }
 
-    /// A second copy becomes primary.
+    /// Checks that a host becomes the second primary only as the target of a migration.
     fn check_two_primaries(&mut self, host: usize) {
         let daemon = self.hosts[host].daemon.as_ref();
         let local_state = daemon.map_or(self.newest_state(), |daemon| &self.states[daemon.state_index]);
-        // The move may have been given up a moment ago. The claim that cleans up is still there.
-        let is_migration_phase = |phase| matches!(phase, Phase::MigratingFrom | Phase::Stopping);
-        if !local_state
-            .claim_on(&guest_id(), &self.hosts[host].name)
-            .is_some_and(|claim| is_migration_phase(claim.phase))
-        {
+        let phase = local_state.claim_on(&guest_id(), &self.hosts[host].name).map(|claim| claim.phase);
+        // The migration may have been cancelled a moment ago. Then the claim is being stopped.
+        if !matches!(phase, Some(Phase::MigratingFrom | Phase::Stopping)) {
             self.report_violation(Invariant::Guests, format!("n{} becomes a second primary without a move", host + 1));
         }
     }
 
-    /// Whether a host has a copy of the disk. Without it for good, the guest may rightly wait for ever.
+    /// Whether a host has a replica of the disk. If such a host stays off, the guest may correctly never start again.
     pub fn has_disk_replica(&self, host: usize) -> bool {
         self.drbd_peer(host).is_some()
     }
 
-    /// Why the guest's hosts are not at rest. None: they are.
+    /// Why the guest's hosts have not converged. None: they have.
     pub fn guest_convergence_problem(&self) -> Option<String> {
-        // A disk that broke under its guest is attached again when the guest has left.
-        let is_broken =
-            |host: &SimHost| host.hypervisor.drbd.is_some_and(|device| device.is_detached && device.is_primary);
-        let are_all_intact = self.hosts.iter().all(|host| !host.stays_off && !is_broken(host));
+        let are_all_intact = self.hosts.iter().all(|host| !host.stays_off && !has_failed_disk_in_use(host));
         if let Some(record) =
             self.newest_state().disks.values().find(|record| are_all_intact && !record.behind.is_empty())
         {
@@ -199,4 +234,9 @@ impl Sim {
             Some(format!("{} has {leftover}", host.name))
         })
     }
+}
+
+/// A disk that has failed under its guest is attached again only when the guest has left the host.
+fn has_failed_disk_in_use(host: &SimHost) -> bool {
+    host.hypervisor.drbd.is_some_and(|device| device.is_detached && device.is_primary)
 }

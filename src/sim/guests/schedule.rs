@@ -1,6 +1,6 @@
 //! Clusters with a guest, and the faults that hit them. Most faults come while the guest moves.
 
-use super::{GUEST_NAME, disk_id, guest_id};
+use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
 use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
@@ -25,7 +25,7 @@ pub enum GuestFault {
     Grows,
 }
 
-/// Three hosts. The guest's disk is a pair on the first two, or lies in a folder.
+/// Three hosts. The guest's disk is a pair on the first two, or a file in a shared directory.
 pub(super) fn guest_cluster(is_replicated: bool, freezes: bool) -> Spec {
     let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
     let resource = builder.resource(GUEST_NAME);
@@ -48,14 +48,18 @@ pub(super) fn guest_cluster(is_replicated: bool, freezes: bool) -> Spec {
     let disks = [(disk_id(), GuestDisk { location: storage, size: Some(SizeMib(8)), image })].into();
     let guest_spec = Guest { uuid: "1".into(), disks, shutdown_timeout: Duration::from_secs(2), ..Guest::default() };
     builder.spec.guests.all.insert(guest_id(), Arc::new(guest_spec));
-    (builder.spec.cluster.fencing.timeout, builder.spec.cluster.fencing.max_fences) = (Duration::from_secs(5), 20);
-    builder.spec.devices.values_mut().for_each(|device| device.check = Duration::from_secs(5));
+    builder.spec.cluster.fencing.timeout = Duration::from_secs(5);
+    builder.spec.cluster.fencing.max_fences = 20;
+    for device in builder.spec.devices.values_mut() {
+        device.check = Duration::from_secs(5);
+    }
     builder.spec
 }
 
 pub fn guest_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(!seed);
-    let (is_replicated, freezes) = (!rng.one_in(3), !rng.one_in(3));
+    let is_replicated = !rng.one_in(3);
+    let freezes = !rng.one_in(3);
     // Some faults come while the disk is being made.
     let mut at = if rng.one_in(5) { FIRST_FAULT_MS } else { FIRST_FAULT_MS + 7_000 };
     let mut faults = Vec::new();
@@ -94,7 +98,8 @@ pub fn guest_schedule(seed: u64) -> Schedule {
 }
 
 fn random_guest_fault(is_replicated: bool, rng: &mut Rng) -> Fault {
-    let (host, ms) = (rng.index_below(if is_replicated { 2 } else { 3 }), rng.range(300, 9_000));
+    let host = rng.index_below(if is_replicated { 2 } else { 3 });
+    let ms = rng.range(300, 9_000);
     match rng.range(0, 20) {
         0..=2 => Fault::PowerCut { host, duration_ms: ms },
         3 => Fault::AllPowerCut { duration_ms: ms },
@@ -121,13 +126,13 @@ impl Sim {
             GuestFault::AnswersLost => self.guests.loses_next_ack = true,
             GuestFault::VirshKilled => {
                 for (_, state) in self.hosts.iter_mut().filter_map(|host| host.hypervisor.last_move.as_mut()) {
-                    *state = MigrationProgress::Ended(Err("`virsh` was killed".into()));
+                    *state = MigrationProgress::Ended(Err(SimHostError::VirshKilled.into()));
                 }
             }
             GuestFault::Crashes => {
-                let is_running =
-                    |host: &usize| self.hosts[*host].hypervisor.process.is_some_and(|process| !process.is_paused);
-                (0..self.hosts.len()).find(is_running).into_iter().for_each(|host| self.set_process(host, None));
+                if let Some(host) = (0..self.hosts.len()).find(|host| self.guest_runs_on(*host)) {
+                    self.set_process(host, None);
+                }
             }
             GuestFault::Unmounted { host, ms } if self.guests.boot_count > 0 => {
                 self.hypervisor(host).unmounted_until = self.now + ms;
@@ -136,7 +141,9 @@ impl Sim {
             GuestFault::DiskBreaks { host } => self.break_disk(host),
             GuestFault::Grows => {
                 let disks = self.spec.guests.all.values_mut().flat_map(|guest| Arc::make_mut(guest).disks.values_mut());
-                disks.for_each(|disk| disk.size = disk.size.map(|size| SizeMib(size.0 + 1)));
+                for disk in disks {
+                    disk.size = disk.size.map(|size| SizeMib(size.0 + 1));
+                }
                 self.push();
             }
         }

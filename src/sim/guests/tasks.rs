@@ -1,11 +1,11 @@
-//! Runs the work on a guest one effect at a time, so that everything else can happen in between.
+//! Runs an operation on a guest one effect at a time, so that other events can happen in between.
 //!
-//! The work is ordinary code that blocks. So each step runs it again from its beginning: earlier calls get their recorded
-//! answers, one new effect is carried out, and the next one fails, which ends that run.
+//! The operation is ordinary blocking code. So each step runs it again from its beginning: earlier calls get their
+//! recorded results, one new effect is carried out, and the next effect fails, which ends that run.
 
-use super::{disk_id, guest_id};
+use super::{SimHostError, disk_id, guest_id};
 use crate::world::{Sim, SimEvent};
-use hafen_guest::{FencePeerVerdict, GuestPeerRequest, GuestResult, Work};
+use hafen_guest::{FencePeerVerdict, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
 use hafen_model::{AgentOutcome, AgentRequest, ExecStatus};
 use hafen_reconcile::{Event, OpId, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
@@ -14,7 +14,7 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Proposals of tasks have numbers that the core does not reach.
+/// Proposals of tasks are numbered from here, so that they never collide with those of `reconcile`.
 const FIRST_TASK_PROPOSAL_ID: u64 = 1 << 40;
 /// How long a task waits for the log or for another node.
 pub(super) const REPLY_TIMEOUT_MS: u64 = 3_000;
@@ -30,7 +30,7 @@ pub(super) enum GuestTaskKind {
 #[derive(Clone)]
 pub(super) enum TaskReply {
     Log(Result<Applied, ProposeError>),
-    Node(GuestResult),
+    Node(GuestPeerResponse),
 }
 
 #[derive(Clone)]
@@ -72,19 +72,21 @@ impl TaskReplay<'_> {
         }
         let answer = if self.is_interrupted.get() { None } else { execute(&mut self.sim.borrow_mut()) };
         self.is_interrupted.set(answer.is_none());
-        self.recorded_results
-            .borrow_mut()
-            .extend(answer.clone().map(|answer| Arc::new(answer) as Arc<dyn Any + Send + Sync>));
+        if let Some(answer) = &answer {
+            self.recorded_results.borrow_mut().push(Arc::new(answer.clone()));
+        }
         answer
     }
 
-    pub fn query<T: Clone + Send + Sync + 'static>(&self, read: impl FnOnce(&mut Sim) -> T) -> Result<T, String> {
-        self.replay_or_call(|sim| Some(read(sim))).ok_or_else(String::new)
+    /// Reads the world, or replays the recorded result.
+    pub fn query<T: Clone + Send + Sync + 'static>(&self, read: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
+        Ok(self.replay_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepOver)?)
     }
 
-    /// Like `look`, but only as the first new call of a step, so that the world can change after the last look.
-    pub fn perform<T: Clone + Send + Sync + 'static>(&self, effect: impl FnOnce(&mut Sim) -> T) -> Result<T, String> {
-        self.replay_or_call(|sim| (!self.has_acted.replace(true)).then(|| effect(sim))).ok_or_else(String::new)
+    /// Like [`Self::query`], for a call that changes the world. A second new effect ends the step instead.
+    pub fn perform<T: Clone + Send + Sync + 'static>(&self, effect: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
+        let result = self.replay_or_call(|sim| if self.has_acted.replace(true) { None } else { Some(effect(sim)) });
+        Ok(result.ok_or(SimHostError::StepOver)?)
     }
 
     /// Ends this step, and lets the next one begin after so many milliseconds.
@@ -95,7 +97,10 @@ impl TaskReplay<'_> {
             self.delay_ms.set(ms);
             self.is_interrupted.set(true);
         }
-        (!self.is_interrupted.get()).then_some(()).ok_or_else(String::new)
+        if self.is_interrupted.get() {
+            return Err(SimHostError::StepOver.into());
+        }
+        Ok(())
     }
 
     pub fn newest_state(&self) -> Arc<hafen_state::State> {
@@ -106,7 +111,7 @@ impl TaskReplay<'_> {
 enum TaskResult {
     ActionFinished(OpId, (ExecStatus, String)),
     Reconciled(Option<Duration>),
-    Answered(u64, GuestResult),
+    Answered(u64, GuestPeerResponse),
     HandlerDecided(FencePeerVerdict),
 }
 
@@ -120,11 +125,10 @@ impl Sim {
     }
 
     pub(super) fn begin_task(&mut self, host: usize, kind: GuestTaskKind) {
-        let daemon_id = self.hosts[host]
-            .daemon
-            .as_ref()
-            .map(|daemon| daemon.id)
-            .filter(|_| !matches!(kind, GuestTaskKind::FencePeerHandler));
+        let daemon_id = match &self.hosts[host].daemon {
+            Some(daemon) if !matches!(kind, GuestTaskKind::FencePeerHandler) => Some(daemon.id),
+            Some(_) | None => None,
+        };
         let boot = self.hosts[host].boot_count;
         let new_task = GuestTask {
             host,
@@ -145,14 +149,20 @@ impl Sim {
     pub(super) fn await_proposal(&mut self, task_id: u64) -> ProposalId {
         self.last_serial += 1;
         let id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_serial);
-        self.guests.tasks.entry(task_id).and_modify(|task| (task.awaited_proposal, task.reply) = (Some(id), None));
+        if let Some(task) = self.guests.tasks.get_mut(&task_id) {
+            task.awaited_proposal = Some(id);
+            task.reply = None;
+        }
         id
     }
 
-    /// Whether this was the answer to a task.
+    /// Passes the result of a proposal to the task that waits for it. Returns whether a task made the proposal.
     pub fn answer_task(&mut self, id: ProposalId, result: &Result<Applied, ProposeError>) -> bool {
-        let waiting = self.guests.tasks.values_mut().filter(|task| task.awaited_proposal == Some(id));
-        waiting.for_each(|task| task.reply = Some(TaskReply::Log(result.clone())));
+        for task in self.guests.tasks.values_mut() {
+            if task.awaited_proposal == Some(id) {
+                task.reply = Some(TaskReply::Log(result.clone()));
+            }
+        }
         id.0 >= FIRST_TASK_PROPOSAL_ID
     }
 
@@ -163,36 +173,44 @@ impl Sim {
             && task.daemon_id.is_none_or(|daemon_id| host.daemon.as_ref().is_some_and(|daemon| daemon.id == daemon_id))
     }
 
+    /// Whether another task holds the lock of the guest on a host.
+    fn is_guest_locked(&self, host: usize, task_id: u64) -> bool {
+        self.guests
+            .tasks
+            .iter()
+            .any(|(id, task)| *id != task_id && task.host == host && task.holds_lock && self.is_task_alive(task))
+    }
+
+    /// Runs a task up to its next effect, or to its end.
     pub fn step_task(&mut self, task_id: u64) {
         let Some(task) = self.guests.tasks.get(&task_id).filter(|task| self.is_task_alive(task)) else {
-            return drop(self.guests.tasks.remove(&task_id));
+            self.guests.tasks.remove(&task_id);
+            return;
         };
-        let (host, kind) = (task.host, task.kind.clone());
+        let host = task.host;
+        let kind = task.kind.clone();
         let needs_lock = match &kind {
             GuestTaskKind::Action(_, request) => Work::needs_lock(request),
             GuestTaskKind::Reconcile | GuestTaskKind::AnswerPeer(..) => true,
             GuestTaskKind::FencePeerHandler => false,
         };
-        let is_lock_holder = |(other, task): (&u64, &GuestTask)| {
-            *other != task_id && task.host == host && task.holds_lock && self.is_task_alive(task)
-        };
-        if needs_lock && self.guests.tasks.iter().any(is_lock_holder) || self.hosts[host].daemon.is_none() {
+        if (needs_lock && self.is_guest_locked(host, task_id)) || self.hosts[host].daemon.is_none() {
             return self.enqueue(20, SimEvent::GuestTaskStep { host, task: task_id });
         }
         let Some(task) = self.guests.tasks.get_mut(&task_id) else { return };
         task.holds_lock = needs_lock;
         let recorded_results = std::mem::take(&mut task.recorded_results).into();
-        let (node, delay) = (self.hosts[host].name.clone(), self.rng.range(2, 30).into());
-        let (call_index, has_acted, is_interrupted) = (Cell::new(0), Cell::new(false), Cell::new(false));
+        let node = self.hosts[host].name.clone();
+        let delay_ms = Cell::new(self.rng.range(2, 30));
         let replay = TaskReplay {
             sim: RefCell::new(self),
             host,
             task_id,
             recorded_results,
-            call_index,
-            has_acted,
-            is_interrupted,
-            delay_ms: delay,
+            call_index: Cell::new(0),
+            has_acted: Cell::new(false),
+            is_interrupted: Cell::new(false),
+            delay_ms,
         };
         let work = Work { host: &replay, cluster: &replay, name: &guest_id(), node: &node };
         let result = match &kind {
@@ -203,13 +221,17 @@ impl Sim {
                 TaskResult::HandlerDecided(FencePeerVerdict::request(&replay, &node, &disk_id()))
             }
         };
-        let (recorded_results, is_interrupted, delay) =
-            (replay.recorded_results.take(), replay.is_interrupted.get(), replay.delay_ms.get());
+        let TaskReplay { recorded_results, is_interrupted, delay_ms, .. } = replay;
+        if is_interrupted.get() {
+            self.guests.tasks.entry(task_id).and_modify(|task| task.recorded_results = recorded_results.into_inner());
+            return self.enqueue(delay_ms.get(), SimEvent::GuestTaskStep { host, task: task_id });
+        }
+        self.finish_task(host, task_id, result);
+    }
+
+    /// Delivers the result of a task that has run to its end.
+    fn finish_task(&mut self, host: usize, task_id: u64, result: TaskResult) {
         match result {
-            _ if is_interrupted => {
-                self.guests.tasks.entry(task_id).and_modify(|task| task.recorded_results = recorded_results);
-                return self.enqueue(delay, SimEvent::GuestTaskStep { host, task: task_id });
-            }
             TaskResult::HandlerDecided(FencePeerVerdict::AskAgain) => {
                 return self.enqueue(300, SimEvent::GuestTaskStep { host, task: task_id });
             }
