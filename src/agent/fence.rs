@@ -215,8 +215,8 @@ struct FenceAgentSession<'a> {
     secrets: Vec<Zeroizing<String>>,
     deadline: Instant,
     output: String,
-    /// The line of the last run's output that says why it failed.
-    last_message: String,
+    /// The output of the last run alone, without secrets.
+    last_output: String,
 }
 
 impl<'a> FenceAgentSession<'a> {
@@ -252,7 +252,7 @@ impl<'a> FenceAgentSession<'a> {
             secrets: redacted_values,
             deadline,
             output: String::new(),
-            last_message: String::new(),
+            last_output: String::new(),
         })
     }
 
@@ -276,11 +276,10 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     async fn try_power_off(&mut self) -> FenceReading {
-        let output_start = self.output.len();
         match self.execute(FenceAgentAction::Off).await {
             // `off` reports that the machine was off already, although it read on before. It may have been saved to
             // disk in between.
-            ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already(output_start) => {
+            ExecStatus::Exited(0) if self.request.device.may_keep_memory() && self.was_off_already() => {
                 FenceError::WentOffByItself.into()
             }
             ExecStatus::Exited(0) => self.verify_off().await,
@@ -288,11 +287,9 @@ impl<'a> FenceAgentSession<'a> {
         }
     }
 
-    /// Whether the agent reported that the machine was off already. All agents of ClusterLabs use this text.
-    fn was_off_already(&self, output_start: usize) -> bool {
-        self.output
-            .get(output_start..)
-            .is_some_and(|output| output.to_ascii_lowercase().contains("success: already off"))
+    /// Whether the last run reported that the machine was off already. All agents of ClusterLabs use this text.
+    fn was_off_already(&self) -> bool {
+        self.last_output.to_ascii_lowercase().contains("success: already off")
     }
 
     /// Switches on a machine that is off and may have been saved to disk. Otherwise it could resume later with all that
@@ -409,10 +406,9 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     fn record_output(&mut self, action: FenceAgentAction, output: &str) {
-        let output = redact(output.to_owned(), &self.secrets);
-        self.last_message = error_line(&output);
+        self.last_output = redact(output.to_owned(), &self.secrets);
         // Writing to a String does not fail.
-        let _ = writeln!(self.output, "{}: {output}", action.as_str());
+        let _ = writeln!(self.output, "{}: {}", action.as_str(), self.last_output);
         if self.output.len() > OUTPUT_LIMIT {
             let cut_index = self.output.len() - OUTPUT_LIMIT;
             let cut_index =
@@ -429,7 +425,7 @@ impl<'a> FenceAgentSession<'a> {
     }
 
     fn agent_failure(&self, action: FenceAgentAction, status: ExecStatus) -> AgentFailure {
-        AgentFailure { action: action.as_str(), status, message: self.last_message.clone() }
+        AgentFailure { action: action.as_str(), status, message: error_line(&self.last_output) }
     }
 }
 
@@ -637,6 +633,19 @@ esac
             matches!(&reading, FenceReading::Failed(reason) if reason.contains("went off by itself")),
             "{reading:?}"
         );
+    }
+
+    #[tokio::test]
+    async fn a_machine_that_went_off_by_itself_is_noticed_after_long_output() {
+        let dir = tempfile::tempdir().unwrap();
+        // The first `off` fails and fills the output. The machine is saved to disk before the second one.
+        let off_script = format!(
+            "[ -e $D/once ] || {{ touch $D/once; yes | head -c {OUTPUT_LIMIT}; exit 1; }}; \
+         touch $D/isoff; echo 'Success: Already OFF'"
+        );
+        write_agent(dir.path(), &off_script, ALL_ACTIONS);
+        let reading = run_fence(dir.path(), FenceAgentAction::Off, 20_000, |_| {}).await.reading;
+        assert_eq!(reading, FenceError::WentOffByItself.into());
     }
 
     #[tokio::test]
