@@ -50,8 +50,36 @@ const JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 pub struct Systemd {
     bus: Mutex<Option<Connection>>,
     /// Allows one reload at a time, because systemd reads every unit of the machine again.
-    reload_lock: Mutex<()>,
+    reload_lock: Mutex<ReloadState>,
     unit_dir: PathBuf,
+}
+
+/// Whether systemd has read the drop-ins that this daemon has written.
+#[derive(Default)]
+struct ReloadState {
+    /// A drop-in was written, and no reload has succeeded since.
+    is_pending: bool,
+}
+
+impl ReloadState {
+    /// Writes the drop-in of a unit, and awaits `reload` unless systemd has read all drop-ins already.
+    async fn install_drop_in(
+        &mut self,
+        dir: PathBuf,
+        unit: &str,
+        reload: impl Future<Output = Result<(), SystemdError>>,
+    ) -> Result<(), SystemdError> {
+        match write_drop_in(&dir, unit) {
+            Ok(DropInWrite::Changed) => self.is_pending = true,
+            Ok(DropInWrite::Unchanged) => {}
+            Err(cause) => return Err(SystemdError::WriteDropIn { dir, cause }),
+        }
+        if self.is_pending {
+            reload.await?;
+            self.is_pending = false;
+        }
+        Ok(())
+    }
 }
 
 /// Why a request to systemd failed. A message includes its cause, because it is reported as one line.
@@ -117,7 +145,7 @@ type UnitActionResult = (ExecStatus, String);
 
 impl Systemd {
     pub fn new() -> Self {
-        Self { bus: Mutex::new(None), reload_lock: Mutex::new(()), unit_dir: RUNTIME_UNIT_DIR.into() }
+        Self { bus: Mutex::new(None), reload_lock: Mutex::default(), unit_dir: RUNTIME_UNIT_DIR.into() }
     }
 
     /// Runs an action on a unit, within the time-out.
@@ -390,14 +418,8 @@ impl Systemd {
     }
 
     async fn install_drop_in(&self, unit: &str) -> Result<(), SystemdError> {
-        let _reload_guard = self.reload_lock.lock().await;
         let dir = self.unit_dir.join(format!("{unit}.d"));
-        match write_drop_in(&dir, unit) {
-            Ok(DropInWrite::Unchanged) => return Ok(()),
-            Ok(DropInWrite::Changed) => {}
-            Err(cause) => return Err(SystemdError::WriteDropIn { dir, cause }),
-        }
-        self.daemon_reload().await
+        self.reload_lock.lock().await.install_drop_in(dir, unit, self.daemon_reload()).await
     }
 
     async fn bus(&self) -> Result<Connection, SystemdError> {
@@ -626,6 +648,19 @@ mod tests {
         let text = fs::read_to_string(dir.join(DROP_IN_FILE)).unwrap();
         assert!(text.contains("Restart=no") && text.contains("Before=hafen.service"));
         assert!(!drop_in_text("a.socket").contains("[Service]"));
+    }
+
+    #[tokio::test]
+    async fn a_failed_reload_is_repeated_although_the_drop_in_is_written() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut state = ReloadState::default();
+        let mut install = async |reload_result| {
+            state.install_drop_in(dir.path().into(), "a.service", std::future::ready(reload_result)).await
+        };
+        assert!(matches!(install(Err(SystemdError::TimedOut)).await, Err(SystemdError::TimedOut)));
+        assert!(matches!(install(Err(SystemdError::Disconnected)).await, Err(SystemdError::Disconnected)));
+        install(Ok(())).await.unwrap();
+        assert!(install(Err(SystemdError::TimedOut)).await.is_ok(), "after a success, no reload is needed");
     }
 
     #[tokio::test]
