@@ -1,8 +1,8 @@
 //! Which agents are installed on this machine, and the metadata of the agents that the caller names.
 //!
 //! Names (`ocf:PROVIDER:TYPE`, `fence_…`) → [`AgentCatalogue`]. An agent is installed if its file is in one of the
-//! agents' directories and is executable. Only the named agents are run for their metadata: a few at a time, each with a
-//! time-out. The answer is kept until the agent's file changes. If an agent does not answer, it has no metadata, and
+//! agents' directories and is executable. Only the named agents are run for their metadata: a few at a time, each with
+//! a time-out. The answer is kept until the agent's file changes. If an agent does not answer, it has no metadata, and
 //! nothing is checked against it.
 
 use super::metadata;

@@ -1,14 +1,14 @@
 //! Reports at once when a main process of an instance ends, without polling.
 //!
-//! [`DeathWatches::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main processes and
-//! on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live on, and the
-//! cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining processes. An
-//! instance without processes, such as an address, is not watched. Instances that are systemd units are watched by
-//! `systemd`.
+//! [`DeathWatches::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main
+//! processes and on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live
+//! on, and the cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining
+//! processes. An instance without processes, such as an address, is not watched. Instances that are systemd units are
+//! watched by `systemd`.
 //!
 //! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. An end is
-//! reported at once, then at most every [`MIN_EVENT_INTERVAL`], and is never lost. If process 1 reaps slowly, an end is reported
-//! twice: at once, and when the process id is free.
+//! reported at once, then at most every [`MIN_EVENT_INTERVAL`], and is never lost. If process 1 reaps slowly, an end is
+//! reported twice: at once, and when the process id is free.
 
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 

@@ -1,8 +1,8 @@
 //! Fence agents: switch a node off or on, or read its power state.
 //!
-//! [`FenceAgentRequest`] → [`FenceReport`]. The agents run unmodified (ClusterLabs, FenceAgentAPI). They get `key=value`
-//! lines on standard input. Secrets are read and decrypted just before the agent runs. `status` exits with 0 for on and
-//! with 2 for off.
+//! [`FenceAgentRequest`] → [`FenceReport`]. The agents run unmodified (ClusterLabs, FenceAgentAPI). They get
+//! `key=value` lines on standard input. Secrets are read and decrypted just before the agent runs. `status` exits with
+//! 0 for on and with 2 for off.
 //!
 //! Invariants: `PoweredOff` means that `off` returned 0 in this run *and* that the device read off afterwards. A
 //! time-out is always `TimedOut`, whatever the device did. Nothing is kept between two requests. After `off` no memory
@@ -49,7 +49,8 @@ pub struct FenceAgentRequest {
     pub device: FencingDevice,
     pub target: NodeId,
     pub action: FenceAgentAction,
-    /// The time for everything except the device's `delay`. The delay comes first, and only for [`FenceAgentAction::Off`].
+    /// The time for everything except the device's `delay`. The delay comes first, and only for
+    /// [`FenceAgentAction::Off`].
     pub timeout: Duration,
 }
 

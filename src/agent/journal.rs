@@ -3,8 +3,9 @@
 //!
 //! Each action except monitors has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line of JSON
 //! that describes the operation, written before the program starts, and the program's own `/proc` line (process id,
-//! start time). The child writes the second line itself before it executes the program. [`OperationJournal::clean_up_interrupted`] ends the
-//! operations of earlier daemons, waits for their end, and returns their entries.
+//! start time). The child writes the second line itself before it executes the program.
+//! [`OperationJournal::clean_up_interrupted`] ends the operations of earlier daemons, waits for their end, and returns
+//! their entries.
 //!
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
@@ -101,7 +102,8 @@ pub struct OperationJournal {
     counter: AtomicU64,
 }
 
-/// The journal entry of a running operation. Dropping this value keeps the file: call [`OpenJournalEntry::finish`] to remove it.
+/// The journal entry of a running operation. Dropping this value keeps the file: call [`OpenJournalEntry::finish`] to
+/// remove it.
 #[must_use]
 pub struct OpenJournalEntry {
     path: PathBuf,

@@ -1,8 +1,8 @@
 //! Finds and ends the processes that an interrupted operation leaves behind, such as a server that is still starting.
 //!
 //! An operation is noted here if it timed out, was killed or outlived its daemon, together with its known processes.
-//! Before the instance counts as stopped, [`LeftoverProcesses::terminate`] searches for all remaining processes, ends them, and
-//! reports those that it cannot end.
+//! Before the instance counts as stopped, [`LeftoverProcesses::terminate`] searches for all remaining processes, ends
+//! them, and reports those that it cannot end.
 //!
 //! Processes are found in three ways, because a process can escape each single one: as descendants of known processes,
 //! in the cgroups of the instance, and by the environment variables that hafen gives to the agent.

@@ -1,8 +1,8 @@
 //! Remembers whether an agent whose file is missing has ever run on this node.
 //!
-//! If an agent was never installed on a node, its service cannot run there. If the agent's directory is only unmounted for
-//! a moment, the service may well run. Both cases look the same: the file is missing. So this module records, for each
-//! boot, which agents have run.
+//! If an agent was never installed on a node, its service cannot run there. If the agent's directory is only unmounted
+//! for a moment, the service may well run. Both cases look the same: the file is missing. So this module records, for
+//! each boot, which agents have run.
 
 use hafen_model::{ActionKind, AgentRequest, ExecStatus};
 use std::collections::BTreeMap;

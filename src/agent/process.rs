@@ -1,7 +1,7 @@
 //! One child process: how hafen starts it, limits it, reads its output and ends it.
 //!
-//! [`Program`] → [`ProgramResult`]. The child leads its own session and process group. Its standard input is the given text
-//! or `/dev/null`. Before it executes the program, it enters its cgroup and writes itself into its journal entry.
+//! [`Program`] → [`ProgramResult`]. The child leads its own session and process group. Its standard input is the given
+//! text or `/dev/null`. Before it executes the program, it enters its cgroup and writes itself into its journal entry.
 //!
 //! Invariants: the result arrives when the program itself ends or its time is up, even if a daemon that it started
 //! keeps the pipe open. The pipe is always drained, so that no writer blocks on a full pipe. At most [`CAPTURE_LIMIT`]

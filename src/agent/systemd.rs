@@ -1,8 +1,8 @@
 //! systemd units as resources, over D-Bus.
 //!
 //! A request and a unit's name → a status and a text, with the exit codes of OCF (0 running, 7 stopped, 1 failed, 5 not
-//! installed). Start and stop wait for the end of systemd's job. When a watched unit stops being active, a [`ProcessDeath`] is
-//! sent.
+//! installed). Start and stop wait for the end of systemd's job. When a watched unit stops being active, a
+//! [`ProcessDeath`] is sent.
 //!
 //! Before hafen starts a unit, it writes a drop-in below `/run/systemd/system` (gone at the next boot). `Restart=no`
 //! prevents that systemd and hafen both restart the unit. `Before=hafen.service` makes a shutdown of the host stop

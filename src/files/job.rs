@@ -341,8 +341,8 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(version)
     }
 
-    /// Treats files that already have the rendered content as loaded. A service that runs with them needs no restart, and
-    /// has the role for which they were rendered.
+    /// Treats files that already have the rendered content as loaded. A service that runs with them needs no restart,
+    /// and has the role for which they were rendered.
     fn adopt_matching_files(&mut self, version: &FileSetVersion) -> FileResult {
         for files in version.files_by_role() {
             if !self.required_changes(files)?.is_empty() {
@@ -417,7 +417,8 @@ impl<M: FileHost> Installer<'_, M> {
             if self.progress.on_trial {
                 return Ok(FileStatus::OnTrial);
             }
-            // An unpromoted copy has not tried the files of the promoted role, so it keeps the previous version if they differ.
+            // An unpromoted copy has not tried the files of the promoted role, so it keeps the previous version if they
+            // differ.
             let has_same_promoted_files =
                 self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted == version.promoted);
             if role != Role::Unpromoted || has_same_promoted_files {
@@ -427,7 +428,8 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(status)
     }
 
-    /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous files.
+    /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous
+    /// files.
     fn reconcile_node_files(&mut self, version: &FileSetVersion, edits: ManualEdits) -> FileResult<FileStatus> {
         let status = self.install_unless_edited(version, Role::Started, edits)?;
         let Err(error) = self.run_on_change(&version.on_change) else {

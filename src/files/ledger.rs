@@ -168,7 +168,8 @@ impl FileLedger {
         }
     }
 
-    /// The managed paths for which the set has rendered a file. This excludes paths that another set has only handed over.
+    /// The managed paths for which the set has rendered a file. This excludes paths that another set has only handed
+    /// over.
     pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &String> {
         self.managed_paths.keys().filter(|path| self.versions().any(|version| version.start_files.contains_key(*path)))
     }

@@ -321,7 +321,8 @@ fn commits() -> impl Strategy<Value = Vec<(&'static str, &'static str)>> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 1_500, rng_seed: prop::test_runner::RngSeed::Fixed(17), ..ProptestConfig::default() })]
 
-    /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the set.
+    /// Each commit is interrupted after some steps, by a kill, a power cut or a full disk. An empty one removes the
+    /// set.
     #[test]
     fn files_and_their_reader_converge_after_interruptions(is_service_set: bool, interrupted_commits in prop::collection::vec((commits(), 1..30_u32, 0..4), 1..6)) {
         let id = if is_service_set { db_set_id() } else { FileSetId::Files("hosts".into()) };

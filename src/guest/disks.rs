@@ -97,8 +97,8 @@ impl Work<'_> {
         Ok(size)
     }
 
-    /// Checks that another host sees the directory of a disk file, if the guest can migrate. If no host does, the shared
-    /// file system is probably not mounted here.
+    /// Checks that another host sees the directory of a disk file, if the guest can migrate. If no host does, the
+    /// shared file system is probably not mounted here.
     fn check_dir_is_shared(&self, volume: &GuestVolume) -> GuestResult {
         let state = self.cluster.state();
         let Some(spec) = state.spec() else { return Ok(()) };

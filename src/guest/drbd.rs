@@ -12,7 +12,8 @@ use hafen_model::{DiskId, LogIndex, NodeId};
 use hafen_state::{DiskReplicaState, DiskReport, Refusal};
 use std::time::Duration;
 
-/// The answer to DRBD's `fence-peer` handler, which runs when a primary has lost its peer. Writes are blocked until then.
+/// The answer to DRBD's `fence-peer` handler, which runs when a primary has lost its peer. Writes are blocked until
+/// then.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FencePeerVerdict {
     /// The log says that the other replica is behind.

@@ -4,8 +4,8 @@
 //! [`GuestHost`] and reports to a [`GuestClusterView`]. The daemon and the simulator each implement both traits.
 //!
 //! Invariants:
-//! - libvirt may carry out a request long after its caller has given up. So every new process starts paused, with a mark
-//!   that says so, and is resumed only under a claim that allows it;
+//! - libvirt may carry out a request long after its caller has given up. So every new process starts paused, with a
+//!   mark that says so, and is resumed only under a claim that allows it;
 //! - until the log says `Migrated`, the source's process is the guest; from then on the target's is. The source reports
 //!   this only after `virsh migrate` has exited with 0 and its process is gone;
 //! - a guest runs if its process does. Monitors and forced stops need no libvirt.
@@ -37,7 +37,8 @@ use lifecycle::GuestProbeResult;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a condition is polled that will soon hold. It is short, because a guest is paused during some of the waits.
+/// How often a condition is polled that will soon hold. It is short, because a guest is paused during some of the
+/// waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The pause before a program is run again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);

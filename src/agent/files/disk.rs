@@ -1,7 +1,7 @@
 //! Reads and writes files in directories that other users may own.
 //!
-//! Directories are opened one by one, and a file is made, owned and renamed within its open directory. A link on the way is
-//! followed only where nobody but root can have put it. So nobody can redirect a write to another path.
+//! Directories are opened one by one, and a file is made, owned and renamed within its open directory. A link on the
+//! way is followed only where nobody but root can have put it. So nobody can redirect a write to another path.
 
 use hafen_files::{Durability, FileEntry};
 use nix::errno::Errno;

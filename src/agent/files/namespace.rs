@@ -1,7 +1,7 @@
 //! A mount namespace in which new files are already installed, while all other processes still see the old ones.
 //!
-//! Each directory with a change is covered by a tmpfs. That holds the new files, and a bind mount of everything else. So
-//! names, includes and mounts below are right, and no overlay file system is needed.
+//! Each directory with a change is covered by a tmpfs. That holds the new files, and a bind mount of everything else.
+//! So names, includes and mounts below are right, and no overlay file system is needed.
 
 use super::disk::{FileInDir, MissingDirs, none_if_missing};
 use hafen_files::{Durability, FileEntry, PathChanges};

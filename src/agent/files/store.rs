@@ -1,7 +1,7 @@
 //! The records of all sets on this node, in memory and on disk. They hold secrets, so only root reads them.
 //!
-//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which a
-//! boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
+//! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which
+//! a boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
 
 use super::disk::{FileInDir, MissingDirs, none_if_missing};
 use hafen_files::{Durability, FileEntry, FileLedger, FileSetRecords, InstallProgress};

@@ -177,8 +177,8 @@ impl LocalHost {
         let fencing = "fencing resource-and-stonith;";
         let (disk_options, net_options, options) =
             if is_drbd_9()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
-        // With these time-outs, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the first sync going while the
-        // guest is busy.
+        // With these time-outs, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the first sync going while
+        // the guest is busy.
         let text = format!(
             "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{disk};\n  \
              meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \

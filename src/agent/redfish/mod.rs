@@ -1,14 +1,14 @@
 //! A built-in client for Redfish: switches the power of one machine through its BMC, and reads the power state after
 //! every change.
 //!
-//! A [`FenceAgentRequest`] for the agent `redfish` → a [`FenceReading`]. Parameters: `ip` (and `ipport`) or `url`; `system`
-//! (or `targets`, or neither if the BMC has one system only); `username`; the secret `password`; for TLS `ca` (a PEM
-//! file with the certificate of the CA or of the BMC itself) or `insecure: "true"`.
+//! A [`FenceAgentRequest`] for the agent `redfish` → a [`FenceReading`]. Parameters: `ip` (and `ipport`) or `url`;
+//! `system` (or `targets`, or neither if the BMC has one system only); `username`; the secret `password`; for TLS `ca`
+//! (a PEM file with the certificate of the CA or of the BMC itself) or `insecure: "true"`.
 //!
 //! Invariants: only the `PowerState` that is read after a change counts, never the BMC's answer to the change.
 //! `PoweredOff` means that the system read `Off` after `ForceOff` was sent, also if the BMC refused `ForceOff` because
-//! the system was off already. Every request and every wait ends with the time-out of the request. The client follows no
-//! redirect or address to another host, because it would send them the password.
+//! the system was off already. Every request and every wait ends with the time-out of the request. The client follows
+//! no redirect or address to another host, because it would send them the password.
 //!
 //! The password is removed from every error message, in case the BMC repeats it.
 
@@ -162,8 +162,8 @@ impl BmcClient {
         }
     }
 
-    /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`] has
-    /// passed.
+    /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`]
+    /// has passed.
     async fn try_switch_power(&mut self, power: Power) -> Result<(), RedfishError> {
         let RedfishSystem { path, reset_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
         let Some(reset_path) = reset_path else { return Err(PermanentError::NoResetAction { path }.into()) };

@@ -46,7 +46,8 @@ pub const FENCE_DIRS_VARIABLE: &str = "HAFEN_FENCE_DIRS";
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RunnerConfig {
     pub data_dir: PathBuf,
-    /// A directory that is emptied at boot. `RUN_DIR/resource-agents` is the scratch directory of OCF agents (`HA_RSCTMP`).
+    /// A directory that is emptied at boot. `RUN_DIR/resource-agents` is the scratch directory of OCF agents
+    /// (`HA_RSCTMP`).
     pub run_dir: PathBuf,
     pub ocf_root: PathBuf,
     /// The first directory in the agents' search path; see [`install_shims`](super::install_shims).

@@ -140,8 +140,8 @@ fn parse_identities(text: &str) -> Result<Vec<Identity>, KeyFileProblem> {
     }
 }
 
-/// Creates a key if there is none. With `add_another`, adds one more, which is used first from then on. Old keys are kept:
-/// a service that was started with a secret for an old key must be stopped with it.
+/// Creates a key if there is none. With `add_another`, adds one more, which is used first from then on. Old keys are
+/// kept: a service that was started with a secret for an old key must be stopped with it.
 ///
 /// # Errors
 ///

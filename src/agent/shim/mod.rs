@@ -1,9 +1,9 @@
 //! Pacemaker's tools as OCF agents call them: `crm_attribute`, `crm_master`, `crm_node`, `crm_resource`,
 //! `attrd_updater`, `crm_mon`, `cibadmin`.
 //!
-//! [`parse`] turns a command line into a [`ShimRequest`]; it is pure. [`render`] turns a [`ShimResponse`] into the output
-//! and the exit code of the real tool. The caller sends the call to the daemon's socket; this module does not use the
-//! socket. The tools themselves are scripts that [`install_shims`] writes: they run `hafen shim NAME …`.
+//! [`parse`] turns a command line into a [`ShimRequest`]; it is pure. [`render`] turns a [`ShimResponse`] into the
+//! output and the exit code of the real tool. The caller sends the call to the daemon's socket; this module does not
+//! use the socket. The tools themselves are scripts that [`install_shims`] writes: they run `hafen shim NAME …`.
 //!
 //! Supported are the calls that the agents of Debian's `resource-agents` make. Every other call is
 //! [`ShimRequest::Unsupported`], which fails with a reason and never claims success. Promotion scores are attributes

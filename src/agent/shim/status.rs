@@ -1,6 +1,7 @@
 //! What runs where, as `crm_mon`, `cibadmin` and `crm_resource --locate` print it.
 //!
-//! Agents search this XML with `grep`. So each element has a line of its own, and its attributes have Pacemaker's order.
+//! Agents search this XML with `grep`. So each element has a line of its own, and its attributes have Pacemaker's
+//! order.
 
 use super::ShimNode;
 use super::error::UsageError;

@@ -411,7 +411,9 @@ impl WatchdogShared {
 impl OpenWatchdog {
     /// The message for operators about a device that cannot be stopped after its release.
     fn unstoppable_warning(&self) -> String {
-        let (path, identity, seconds) = (self.path.display(), &self.identity, self.timeout.as_secs());
+        let path = self.path.display();
+        let identity = &self.identity;
+        let seconds = self.timeout.as_secs();
         format!(
             "the watchdog `{path}` ({identity}) cannot be stopped before the next boot (`nowayout`): hafen pets it on, and this \
              machine is reset if its daemon is away for {seconds} s"

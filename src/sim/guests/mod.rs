@@ -127,7 +127,8 @@ impl Sim {
         }
     }
 
-    /// Sets the guest's process on a host. Once it has run, it also counts as a service, so that the general checks see it.
+    /// Sets the guest's process on a host. Once it has run, it also counts as a service, so that the general checks see
+    /// it.
     fn set_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
         self.hypervisor(host).process = process;
         let service_id = ServiceId::from(GUEST_NAME);
