@@ -5,7 +5,9 @@ use crate::run::transport::PeerTransport;
 use crate::shared::Daemon;
 use hafen_agent::guest::fence_peer_exit_code;
 use hafen_api::types::ShimView;
-use hafen_guest::{DiskReportError, FencePeerVerdict, GuestClusterView, GuestPeerRequest, GuestResult};
+use hafen_guest::{
+    DiskReportError, FencePeerVerdict, GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult,
+};
 use hafen_log::RaftLog;
 use hafen_model::{BootId, DiskId, NodeId, ResourceId};
 use hafen_net::{PeerClients, RequestRetry};
@@ -78,9 +80,14 @@ impl GuestClusterView for DaemonClusterHandle {
         })
     }
 
-    fn ask_peer(&self, node: &NodeId, guest: &ResourceId, question: GuestPeerRequest) -> Result<GuestResult, String> {
-        let body = serde_json::to_vec(&GuestQueryRequest { guest: guest.clone(), question })
-            .map_err(|error| error.to_string())?;
+    fn ask_peer(
+        &self,
+        node: &NodeId,
+        guest: &ResourceId,
+        question: GuestPeerRequest,
+    ) -> GuestResult<GuestPeerResponse> {
+        let body =
+            serde_json::to_vec(&GuestQueryRequest { guest: guest.clone(), question }).map_err(GuestError::host)?;
         let response = Handle::current().block_on(self.peers.post(
             node,
             GUEST_QUERY_ROUTE,
@@ -88,7 +95,7 @@ impl GuestClusterView for DaemonClusterHandle {
             GUEST_QUERY_TIMEOUT,
             RequestRetry::Never,
         ));
-        serde_json::from_slice(&response.map_err(|error| error.to_string())?).map_err(|error| error.to_string())
+        serde_json::from_slice(&response.map_err(GuestError::host)?).map_err(GuestError::host)
     }
 }
 
@@ -110,7 +117,7 @@ pub(crate) async fn take_down_replicas(daemon: &Daemon) {
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();
     let take_down = |guest| async move {
         if let Err(why) = daemon.runner().leave_drbd_pairs(guest).await {
-            tracing::warn!(%guest, why, "its copies stay up");
+            tracing::warn!(%guest, why = why.to_string(), "its copies stay up");
         }
     };
     futures_util::future::join_all(guests.into_iter().map(take_down)).await;

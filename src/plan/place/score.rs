@@ -13,7 +13,7 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
-use hafen_state::{BusyDisk, Override, OverrideKind};
+use hafen_state::{BehindReason, BusyDisk, Override, OverrideKind, UnusableReason};
 use std::fmt;
 
 /// One contribution to a score.
@@ -40,7 +40,7 @@ pub enum ScoreSource<'a> {
     Diverged,
     DiskBusy(BusyDisk<'a>),
     /// The copy of this disk of a guest cannot be used, and why.
-    DiskReplicaUnusable(&'a DiskId, &'static str),
+    DiskReplicaUnusable(&'a DiskId, UnusableReason),
     /// The promotion score that hafen gives instead of an agent.
     HasData,
     Capacity,
@@ -65,8 +65,8 @@ pub enum PromotionBan {
     /// An operator has moved the promoted role to another node, where the copy is still starting.
     MovePending,
     MembersMissing,
-    /// The copy may lack data. The text is from [`hafen_state::State::behind_reason`].
-    Behind(&'static str),
+    /// The replica may lack data.
+    Behind(BehindReason),
 }
 
 impl fmt::Display for PromotionBan {
@@ -78,7 +78,7 @@ impl fmt::Display for PromotionBan {
             Self::NoTicket => "its ticket is not held",
             Self::MovePending => "an operator has moved it to a node where it is starting",
             Self::MembersMissing => "not all of its members run there",
-            Self::Behind(reason) => reason,
+            Self::Behind(reason) => reason.as_str(),
         })
     }
 }

@@ -223,10 +223,10 @@ impl FileSetScheduler {
             set: job.set.clone(),
             sets: Arc::clone(&spec.files),
             node: cx.node().clone(),
-            places: Arc::clone(&self.placements),
-            usage: job.inputs.activity,
-            errand: job.kind,
-            doubted: job.inputs.is_refused_somewhere,
+            placements: Arc::clone(&self.placements),
+            activity: job.inputs.activity,
+            kind: job.kind,
+            refused_elsewhere: job.inputs.is_refused_somewhere,
             claimed: claim_epochs.keys().cloned().collect(),
         }));
         let started = StartedJob {

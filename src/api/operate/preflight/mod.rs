@@ -426,8 +426,10 @@ fn placed_instances_in_role<'a>(
 fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiError {
     let mut error = unsafe_error(format!("{summary}: {}", describe_obstacles(obstacles)));
     let mut unique = BTreeSet::new();
-    for obstacle in root_obstacles(obstacles).filter(|obstacle| unique.insert(&obstacle.hint)).take(MAX_REASONS) {
-        error = error.hint(obstacle.hint.clone());
+    for obstacle in
+        root_obstacles(obstacles).filter(|obstacle| unique.insert(obstacle.hint.to_string())).take(MAX_REASONS)
+    {
+        error = error.hint(obstacle.hint.to_string());
     }
     error
 }

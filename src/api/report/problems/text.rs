@@ -123,7 +123,7 @@ fn describe(kind: &ProblemKind) -> Description {
              them with `hafen rejoin {resource} --on {node}`"
         )),
         ProblemKind::ReplicaBehind { resource, node, reason } => {
-            Description::new(format!("{resource} on {node} could not be promoted")).detail(*reason)
+            Description::new(format!("{resource} on {node} could not be promoted")).detail(reason.as_str())
         }
         ProblemKind::NoReplica { resource, primary } => {
             Description::new(format!("no replica of {resource} runs that could take over from {primary}"))

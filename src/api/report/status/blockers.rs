@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What holds up an instance for which the planner gives this reason.
 pub fn held_up_by(reason: &Reason) -> HeldUp {
     if let Some(dependency) = reason.prerequisite() {
-        return HeldUp::Dependency(dependency);
+        return HeldUp::Dependency(dependency.to_string());
     }
     match reason {
         Reason::NodeLost { node }
