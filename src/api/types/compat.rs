@@ -13,9 +13,27 @@ pub fn resource_of(instance: &str) -> &str {
     instance.split(':').next().unwrap_or_default()
 }
 
-/// The node in the id of an open console, which is `SECRET.NODE`. Empty if the id has another form.
-pub fn node_of_console_id(id: &str) -> &str {
-    id.split_once('.').map_or("", |(_, node)| node)
+/// The id of an open console, which is written as `SECRET.NODE`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct ConsoleId<'a> {
+    /// Random hexadecimal digits, so that only the client that opened the console can send keys to it.
+    pub secret: &'a str,
+    /// The node on which the console is open.
+    pub node: &'a str,
+}
+
+impl<'a> ConsoleId<'a> {
+    /// Returns `None` if the text is not such an id.
+    pub fn parse(id: &'a str) -> Option<Self> {
+        let (secret, node) = id.split_once('.')?;
+        secret.bytes().all(|byte| byte.is_ascii_hexdigit()).then_some(Self { secret, node })
+    }
+}
+
+impl std::fmt::Display for ConsoleId<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}.{}", self.secret, self.node)
+    }
 }
 
 /// A free-form message without its details, which follow the first colon. Alarms are stored as such messages, and the

@@ -5,6 +5,7 @@
 
 use super::actions::{ConsoleAction, can_run_on, move_link};
 use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
+use hafen_api::types::compat::{ClusterComponent, component_label};
 use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
 use std::ops::Range;
@@ -184,7 +185,7 @@ impl ServiceMap<'_> {
                     summary { @if lost_count > 0 { (icon("fail")) span.vh { "lost:" } " " } (name) }
                     ul {
                         li {
-                            a href=(link("/what-if", &[("lost", format!("node {name}"))])) {
+                            a href=(link("/what-if", &[("lost", component_label(&ClusterComponent::Node(name.as_str().into())))])) {
                                 "What if " (name) " is lost?"
                             }
                         }

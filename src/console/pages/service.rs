@@ -20,7 +20,7 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
     let (icon_name, title) = icon_and_title(ctx, name, row);
     let verdicts = why.instances.iter().map(|instance| &instance.verdict);
     let worst_verdict = verdicts.min_by_key(|verdict| verdict.verdict == Verdict::Keep);
-    let notable_verdict = worst_verdict.filter(|verdict| verdict.reason != "as desired");
+    let notable_verdict = worst_verdict.filter(|verdict| !verdict.is_as_desired());
     let suspect = if row.wrong { evidence.and_then(FailureDetails::suspect_word) } else { None };
     let details = html! {
         p { (row.what) @if let Some(verdict) = notable_verdict { ": " (with_code_spans(&verdict.reason)) } }

@@ -10,6 +10,7 @@ use hafen_agent::guest::GuestConsole;
 use hafen_api::report::guests::host_of;
 use hafen_api::transport::backend::GuestConsoleKind;
 use hafen_api::transport::guest_console::{CONSOLE_HEADER, OpenConsole};
+use hafen_api::types::compat::ConsoleId;
 use hafen_api::{ApiError, Caller, ErrorCode};
 use hafen_model::{Digest, NodeId, ResourceId};
 use hafen_net::{NetError, RequestRetry};
@@ -104,7 +105,7 @@ pub(crate) async fn open_local_console(
         };
     let mut secret = Digest::default();
     SystemRandom::new().fill(&mut secret.0).map_err(|_| ApiError::refused("the system has no random numbers"))?;
-    let id = format!("{secret}.{}", daemon.node_config().name);
+    let id = ConsoleId { secret: &secret.to_string(), node: daemon.node_config().name.as_str() }.to_string();
     lock(&daemon.consoles.0).insert(id.clone(), Arc::new(tokio::sync::Mutex::new(input)));
     let guard = ConsoleGuard { consoles: daemon.consoles.clone(), id: id.clone(), _terminal_lock: terminal_lock };
     // Reading a terminal fails once its guest has gone. That is the normal end of the stream.
@@ -142,12 +143,9 @@ fn open_terminal(path: &Path) -> Result<File, ApiError> {
 
 /// Sends input to an open console. Its id ends with the name of the node that has it.
 pub(crate) async fn send_keys(daemon: &Daemon, id: &str, keys: Bytes) -> Result<(), ApiError> {
-    let (secret, node) = id
-        .split_once('.')
-        .filter(|(secret, _)| secret.bytes().all(|byte| byte.is_ascii_hexdigit()))
-        .ok_or_else(closed_error)?;
+    let ConsoleId { node, .. } = ConsoleId::parse(id).ok_or_else(closed_error)?;
     if node != daemon.node_config().name.as_str() {
-        let path = format!("/node/consoles/{secret}.{node}");
+        let path = format!("/node/consoles/{id}");
         return daemon
             .peers()
             .post(&NodeId::from(node), &path, keys, CONSOLE_TIMEOUT, RequestRetry::Never)

@@ -6,7 +6,7 @@ use crate::print::term;
 use hafen_api::Client;
 use hafen_api::client::escape;
 use hafen_api::transport::guest_console::CONSOLE_HEADER;
-use hafen_api::types::compat::node_of_console_id;
+use hafen_api::types::compat::ConsoleId;
 use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, Read, Write};
 use tokio::sync::mpsc;
@@ -59,7 +59,8 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
     }
     let mut response = client.open(&format!("/v1/guests/{}/console?screen={}", escape(name), args.screen)).await?;
     let id = response.headers().get(CONSOLE_HEADER).and_then(|id| id.to_str().ok()).unwrap_or_default().to_owned();
-    term::print_stderr(&format!("connected to {name} on {}; Ctrl-] ends it", node_of_console_id(&id)));
+    let node = ConsoleId::parse(&id).map_or("", |id| id.node);
+    term::print_stderr(&format!("connected to {name} on {node}; Ctrl-] ends it"));
     let raw_terminal = if args.screen { None } else { RawTerminal::enable() };
     let forward_output = async {
         while let Ok(Some(chunk)) = response.chunk().await {

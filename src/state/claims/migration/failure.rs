@@ -18,6 +18,7 @@ use crate::{
     Claim, ClaimFailure, ClaimKey, EventKind, FailureKind, OpRecord, OpReport, Override, OverrideKind, OverrideScope,
     Phase, State,
 };
+use hafen_model::compat::FailureText;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId, Spec};
 
@@ -120,7 +121,7 @@ impl State {
     /// Handles a failed `migrate_to`: the target is banned, and the source is not blamed.
     fn handle_send_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, kind: FailureKind) {
         let Some(claim) = self.claims.get_mut(key) else { return };
-        let text = format!("migrate_to of {key} did not begin");
+        let text = FailureText { action: ActionKind::MigrateTo, outcome: "did not begin" }.format(key);
         let failure = claim.failure.get_or_insert(ClaimFailure::new(ActionKind::MigrateTo, kind, ctx.at_ms, text));
         failure.fence = false;
         let failure = failure.clone();
