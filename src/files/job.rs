@@ -229,7 +229,7 @@ impl<M: FileHost> Installer<'_, M> {
             return Ok(FileStatus::Deferred);
         }
         // If the service already runs here, a probe may find it only with the files that it was started with.
-        if job.activity == ServiceActivity::Unknown && self.would_replace_a_file(version)? {
+        if job.activity == ServiceActivity::Unknown && self.would_replace_other_version(version)? {
             return Ok(FileStatus::Deferred);
         }
         let status = self.install_unless_edited(version, Role::Started, edits)?;
@@ -240,8 +240,15 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(status)
     }
 
-    fn would_replace_a_file(&self, version: &FileSetVersion) -> FileResult<bool> {
-        for path in self.required_changes(version.files_for(Role::Started))?.keys() {
+    /// Whether installing `version` would replace a file of another version, or one that hafen did not install.
+    fn would_replace_other_version(&self, version: &FileSetVersion) -> FileResult<bool> {
+        let files = version.files_for(Role::Started);
+        // Any difference is then a manual edit. It must have the same status before and after a probe, because a new
+        // status can cause the next probe.
+        if self.progress.installed_digest == Some(digest_of(files)) {
+            return Ok(false);
+        }
+        for path in self.required_changes(files)?.keys() {
             if self.host.read_entry(path)?.is_some() {
                 return Ok(true);
             }

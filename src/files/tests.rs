@@ -222,6 +222,23 @@ fn no_file_is_replaced_before_the_first_probe() {
     assert_eq!((takeover.run(&mut host).status, host.read_by_prefix("/etc/a")), (FileStatus::Ready, "ours".into()));
 }
 
+/// `hafen cleanup` also repeats the probe, so its job often runs before the result of that probe is known.
+#[test]
+fn a_manual_edit_is_reported_and_cleaned_up_while_a_probe_is_repeated() {
+    let mut host = host_with_admin_files();
+    let install = job(&db_set_id(), file_sets(&db_set_id(), &[("/etc/a", "ours")]));
+    install.run(&mut host);
+    host.files.insert("/etc/a".into(), file("edit"));
+
+    let while_probing = Job { activity: ServiceActivity::Unknown, ..install };
+    assert_eq!(while_probing.run(&mut host).status, FileStatus::Edited("/etc/a".into()));
+    assert_eq!(host.read_by_prefix("/etc/a"), "edit");
+
+    let cleanup = Job { kind: JobKind::Cleanup, ..while_probing };
+    assert_eq!(cleanup.run(&mut host).status, FileStatus::Ready);
+    assert_eq!(host.read_by_prefix("/etc/a"), "ours");
+}
+
 #[test]
 fn a_files_document_waits_for_the_stop_of_a_renamed_service() {
     let (mut host, id) = (host_with_admin_files(), FileSetId::Files("conf".into()));
