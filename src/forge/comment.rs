@@ -1,20 +1,22 @@
 //! Keeps one comment on a merge request up to date, instead of adding another one with every run.
 //!
 //! The first line of the comment is invisible in Markdown ([`comment_marker`]) and serves to find the comment again. It
-//! contains the context of the status, so that several clusters in one repository have one comment each.
+//! contains the context (the name) of the commit status, so that several clusters in one repository have one comment
+//! each.
 
 use super::{ForgeClient, ForgeError, dialect};
 use reqwest::Method;
 use serde_json::{Value, json};
 
-/// The limit in bytes. GitHub accepts 65,536 characters, the others more.
+/// The maximum size of a comment's text, in bytes. GitHub accepts 65,536 characters; GitLab and Gitea accept more.
 pub const MAX_COMMENT_BYTES: usize = 60_000;
 /// Comments per request. GitHub and GitLab return no more.
 const COMMENTS_PER_PAGE: usize = 100;
-/// The search ends after 2000 comments. A merge request with more gets no further comment.
+/// How many pages of comments (2000 comments in all) are searched for hafen's own comment. If it is not among them and
+/// there may be more, no comment is written.
 const MAX_COMMENT_PAGES: usize = 20;
 
-/// What happened to a comment.
+/// What [`ForgeClient::upsert_comment`] did with the comment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ForgeCommentResult {
     Created,
@@ -24,13 +26,14 @@ pub enum ForgeCommentResult {
 }
 
 impl ForgeClient {
-    /// Writes `text`, in Markdown, to the comment with this context on a merge request. A text longer than
-    /// [`MAX_COMMENT_BYTES`] bytes is cut at the end of a line, and a note says so.
+    /// Creates or updates hafen's comment on a merge request. `context` is the name of the commit status, and
+    /// identifies the comment. If the Markdown `text` exceeds [`MAX_COMMENT_BYTES`], it is truncated at a line end, and
+    /// a note says so.
     ///
     /// # Errors
     ///
-    /// [`ForgeError`]. If [`ForgeError::is_transient`] is true for it, the forge may have written the comment all the
-    /// same.
+    /// [`ForgeError`]. After a transient error ([`ForgeError::is_transient`]) the forge may still have written the
+    /// comment.
     pub async fn upsert_comment(
         &self,
         merge_request: u64,
@@ -80,18 +83,20 @@ impl ForgeClient {
     }
 }
 
-/// The line that identifies a comment. A `--` in the context is changed, because it would end the hidden part.
+/// The HTML comment that identifies hafen's comment on a merge request. A `--` in the context is broken up, because it
+/// would end the HTML comment.
 pub(super) fn comment_marker(context: &str) -> String {
     let context: String = context.chars().filter(|c| !c.is_control()).collect();
     format!("<!-- hafen plan: {} -->", context.replace("--", "-\u{200b}-").replace('>', "&gt;"))
 }
 
-/// Whether two texts are equal. Forges may store other line ends, or remove the last one.
+/// Whether two comment bodies are equal, ignoring trailing whitespace. Forges may change line endings or drop the last
+/// one.
 fn is_same_text(old: &str, new: &str) -> bool {
     old.lines().map(str::trim_end).eq(new.trim_end().lines().map(str::trim_end))
 }
 
-/// Shortens a text that is too long. Closes code blocks and `<details>` that are still open where it is cut.
+/// Shortens a string that is too long. Closes code blocks and `<details>` that are still open where it is cut.
 pub(super) fn truncate_comment(text: &str) -> String {
     if text.len() <= MAX_COMMENT_BYTES {
         return text.to_owned();

@@ -8,10 +8,11 @@ use hafen_model::{CommitState, CommitStatus, Provider, Revision};
 use reqwest::Url;
 use serde_json::{Value, json};
 
-/// GitHub refuses longer texts; the others cut them at 255 characters.
+/// The maximum length of the description of a commit status. GitHub refuses longer ones; GitLab and Gitea truncate at
+/// 255 characters.
 const MAX_DESCRIPTION_CHARS: usize = 140;
 
-/// The address of the API, derived from the address of the forge.
+/// The base URL of the REST API, derived from the web URL of the forge.
 pub(super) fn api_base_url(provider: Provider, url: &str) -> Result<Url, ForgeError> {
     let invalid_url = || ForgeError::BadUrl { url: hafen_model::text::redact::redact(url) };
     let mut base = Url::parse(url.trim_end_matches('/')).map_err(|_| invalid_url())?;
@@ -47,7 +48,7 @@ pub(super) fn auth_header(provider: Provider, token: &str) -> (&'static str, Str
     }
 }
 
-/// The other headers of every request.
+/// The headers that every request carries in addition to the authentication header.
 pub(super) fn common_headers(provider: Provider) -> &'static [(&'static str, &'static str)] {
     match provider {
         Provider::GitHub => &[("accept", "application/vnd.github+json"), ("x-github-api-version", "2022-11-28")],
@@ -88,17 +89,18 @@ fn state_name(provider: Provider, state: CommitState) -> &'static str {
     }
 }
 
-/// Whether GitLab refused a state only because the commit has it already ("Cannot transition status via :enqueue from
-/// :pending"). Perhaps a leader set it and was lost before it could record that.
+/// Whether GitLab refused a commit status only because the commit is already in the requested state ("Cannot transition
+/// status via :enqueue from :pending"). This happens if a previous leader set the status and failed before recording
+/// that.
 pub(super) fn is_already_in_state(provider: Provider, requested: CommitState, message: &str) -> bool {
     let Some((_, transition)) = message.split_once("Cannot transition status") else { return false };
-    let Some((_, rest)) = transition.split_once("from :") else { return false };
-    let current_state = rest.split(|c: char| !c.is_ascii_alphanumeric()).next();
+    let Some((_, after_prefix)) = transition.split_once("from :") else { return false };
+    let current_state = after_prefix.split(|c: char| !c.is_ascii_alphanumeric()).next();
     provider == Provider::GitLab && current_state == Some(state_name(provider, requested))
 }
 
-/// Recognises the answer for an unknown commit: GitHub sends 422, GitLab 404 "Commit Not Found", Gitea 404 with the
-/// error message of git.
+/// Converts the forge's response for an unknown commit to [`ForgeError::UnknownCommit`]. GitHub sends 422, GitLab 404
+/// "Commit Not Found", and Gitea 404 with git's error message. Other errors are returned unchanged.
 pub(super) fn map_unknown_commit(error: ForgeError, revision: &Revision) -> ForgeError {
     const UNKNOWN_COMMIT_MESSAGES: [&str; 3] = ["commit not found", "object does not exist", "commit does not exist"];
     let is_unknown_commit = match &error {
@@ -131,8 +133,8 @@ pub(super) fn comment_path(provider: Provider, project: &str, merge_request: u64
     }
 }
 
-/// The query for one page of comments, oldest first. None: there are no pages, and the first answer contains all
-/// comments.
+/// The query string that requests one page of comments, oldest first. Returns `None` for Gitea, which returns all
+/// comments in one response.
 pub(super) fn page_query(provider: Provider, page: usize, per_page: usize) -> Option<String> {
     match provider {
         Provider::GitHub => Some(format!("?per_page={per_page}&page={page}")),
@@ -149,7 +151,7 @@ pub(super) fn update_comment_method(provider: Provider) -> reqwest::Method {
     }
 }
 
-/// Shortens a text to `max_chars` characters. An ellipsis replaces the rest.
+/// Shortens a string to `max_chars` characters. An ellipsis replaces the rest.
 pub(super) fn truncate(text: &str, max_chars: usize) -> String {
     if text.chars().count() <= max_chars {
         return text.to_owned();

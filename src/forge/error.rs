@@ -3,7 +3,7 @@
 use hafen_model::{Provider, Revision};
 use std::time::Duration;
 
-/// What went wrong. No text contains the token.
+/// An error from a request to a forge. No message contains the access token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ForgeError {
     #[error("the token is empty, or has a character that no token has")]
@@ -25,7 +25,7 @@ pub enum ForgeError {
     /// Too many requests, from this token or in total. `retry_after` is how long the forge asks to wait.
     #[error("the forge limits the number of requests ({status})")]
     Throttled { status: u16, retry_after: Option<Duration> },
-    /// Another HTTP 4xx.
+    /// An HTTP 4xx response that no more specific variant covers.
     #[error("it was refused ({status}{})", message_suffix(message))]
     Refused { status: u16, message: String },
     /// A redirect. It is not followed, because the token would be sent along.
@@ -54,10 +54,10 @@ fn message_suffix(message: &str) -> String {
 }
 
 impl ForgeError {
-    /// Whether the same request may succeed later although nobody changes anything.
+    /// Whether the error is temporary, so that a retry may succeed without any change in the configuration.
     ///
-    /// The status of a commit is sent again after other errors too, because somebody may repair the cause. The only
-    /// exception is an unknown commit.
+    /// The caller also resends a commit status after most errors that are not transient, because an operator may fix
+    /// the cause. It gives up only if the forge does not know the commit.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::Throttled { .. } | Self::ServerError { .. } | Self::TimedOut | Self::Unreachable { .. } => true,
@@ -76,7 +76,7 @@ impl ForgeError {
         }
     }
 
-    /// How long the forge asks to wait, if it says so.
+    /// The delay from the forge's `Retry-After` header, if it sent one.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Self::Throttled { retry_after, .. } | Self::ServerError { retry_after, .. } => *retry_after,

@@ -8,14 +8,16 @@ use reqwest::{Certificate, Client, Method, StatusCode, Url};
 use serde_json::Value;
 use std::time::Duration;
 
-/// The limit for one request, from the connection to the last byte. Forges usually answer within two seconds.
+/// The timeout for a whole request, from connecting to the last byte of the response. Forges usually answer within two
+/// seconds.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
-/// The limit for one answer. The largest real one is a page of a hundred comments of 64 KiB.
+/// The maximum size of a response body. The largest expected one is a page of 100 comments of 64 KiB each.
 const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// How many characters of the forge's own message an error contains.
 const MAX_MESSAGE_CHARS: usize = 200;
-/// If the forge asks for a longer pause, try again after this time: somebody may have repaired the cause.
+/// The cap on the delay from a `Retry-After` header. hafen retries after this time at the latest, because an operator
+/// may have fixed the cause.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
@@ -41,7 +43,7 @@ impl ForgeHttpClient {
             .user_agent(concat!("hafen/", env!("CARGO_PKG_VERSION")))
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)
-            // Requests are rare, and a connection that stays open may be broken at its next use.
+            // Keep no idle connections: requests are rare, so a pooled connection may be dead when it is next used.
             .pool_max_idle_per_host(0);
         if let Some(path) = ca_file {
             builder = builder.tls_certs_merge(read_certificates(path)?);
@@ -100,19 +102,21 @@ impl ForgeHttpClient {
     }
 
     fn error_for_status(&self, status: StatusCode, headers: &HeaderMap, bytes: &[u8]) -> ForgeError {
-        let code = status.as_u16();
-        let wait = retry_after(headers);
+        let status_code = status.as_u16();
+        let retry_delay = retry_after(headers);
         // GitHub answers 403 for both of its rate limits. Only the headers tell this from a missing permission.
         let is_rate_limit_spent =
             headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining.as_bytes() == b"0");
-        match code {
-            429 => ForgeError::Throttled { status: code, retry_after: wait },
-            403 if is_rate_limit_spent || wait.is_some() => ForgeError::Throttled { status: code, retry_after: wait },
+        match status_code {
+            429 => ForgeError::Throttled { status: status_code, retry_after: retry_delay },
+            403 if is_rate_limit_spent || retry_delay.is_some() => {
+                ForgeError::Throttled { status: status_code, retry_after: retry_delay }
+            }
             401 => ForgeError::Unauthorized { message: self.error_message(bytes) },
-            403 | 404 => ForgeError::Forbidden { status: code, message: self.error_message(bytes) },
+            403 | 404 => ForgeError::Forbidden { status: status_code, message: self.error_message(bytes) },
             300..=399 => ForgeError::Redirected { to: self.redirect_host(headers) },
-            500.. => ForgeError::ServerError { status: code, retry_after: wait },
-            _ => ForgeError::Refused { status: code, message: self.error_message(bytes) },
+            500.. => ForgeError::ServerError { status: status_code, retry_after: retry_delay },
+            _ => ForgeError::Refused { status: status_code, message: self.error_message(bytes) },
         }
     }
 
@@ -126,8 +130,8 @@ impl ForgeHttpClient {
         host.map_or_else(|| "nowhere".to_owned(), |host| self.redact_token(host))
     }
 
-    /// The error message of the forge in one short line. It is `message` or `error` in the JSON, and may be a list or a
-    /// map.
+    /// Extracts the forge's error message from a JSON response body, as one short line. The message is in the field
+    /// `message` or `error`, and may be a string, a list or a map.
     fn error_message(&self, bytes: &[u8]) -> String {
         let Ok(value) = serde_json::from_slice::<Value>(bytes) else { return String::new() };
         let message = match value.get("message").or_else(|| value.get("error")) {
@@ -165,7 +169,7 @@ fn ca_file_error(path: &str, reason: impl std::fmt::Display) -> ForgeError {
     ForgeError::ClientSetup { why: format!("the certificates in `{path}` (`ca`): {reason}") }
 }
 
-/// Reads `Retry-After` in seconds. A date is ignored, because no forge sends one; then the usual pause applies.
+/// Parses the `Retry-After` header as seconds. The date form of the header is ignored, because no forge sends it.
 fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(RETRY_AFTER)?.to_str().ok()?;
     Some(Duration::from_secs(text.trim().parse().ok()?).min(MAX_RETRY_AFTER))

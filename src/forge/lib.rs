@@ -49,7 +49,7 @@ impl fmt::Debug for ForgeToken {
     }
 }
 
-/// A project on a forge, with the token to report to it.
+/// A client for one project on a forge (GitHub, GitLab or Gitea), authenticated by an access token.
 #[derive(Debug)]
 pub struct ForgeClient {
     provider: Provider,
@@ -58,8 +58,8 @@ pub struct ForgeClient {
 }
 
 impl ForgeClient {
-    /// `url` is the address of the forge as in a browser. `ca` is a PEM file with CAs to trust in addition to those of
-    /// the machine.
+    /// Creates a client. `url` is the web URL of the forge. `ca_file` is a PEM file with CA certificates to trust in
+    /// addition to the system's.
     ///
     /// # Errors
     ///

@@ -10,7 +10,7 @@ impl ForgeClient {
     ///
     /// # Errors
     ///
-    /// [`ForgeError`]. If [`ForgeError::is_transient`] is true for it, the forge may have set the status all the same.
+    /// [`ForgeError`]. After a transient error ([`ForgeError::is_transient`]) the forge may still have set the status.
     pub async fn set_status(
         &self,
         status: &CommitStatus,
@@ -20,7 +20,7 @@ impl ForgeClient {
         let revision = &status.revision;
         let body = dialect::status_body(self.provider, status, context, target_url);
         let result = match self.provider {
-            Provider::GitLab => self.set_in_pipelines(status, context, body).await,
+            Provider::GitLab => self.set_status_in_pipelines(status, context, body).await,
             Provider::GitHub | Provider::Gitea => self.post_status(revision, status.state, &body).await,
         };
         match result {
@@ -43,44 +43,51 @@ impl ForgeClient {
         }
     }
 
-    /// GitLab puts a status into the newest pipeline of the commit. So name each pipeline in which the status is
-    /// pending, or it stays pending there.
-    async fn set_in_pipelines(&self, status: &CommitStatus, context: &str, body: Value) -> Result<(), ForgeError> {
+    /// Sets a commit status on GitLab, in every pipeline where that status is pending. By default GitLab updates only
+    /// the commit's newest pipeline, so the status would stay pending in older pipelines.
+    async fn set_status_in_pipelines(
+        &self,
+        status: &CommitStatus,
+        context: &str,
+        body: Value,
+    ) -> Result<(), ForgeError> {
         let project = dialect::project_path(self.provider, &self.project);
         let revision = &status.revision;
         let name = percent_encode(context);
         let path = format!("{project}/repository/commits/{revision}/statuses?name={name}");
         let existing_statuses = match self.http.request_json(Method::GET, &path, None).await {
             Err(error) if error.is_transient() => return Err(error),
-            // The request that follows tells whether this refusal matters.
+            // Ignore a permanent error of this lookup. If the error matters, the POST below fails too and reports it.
             result => result.unwrap_or_default(),
         };
-        let pending: Vec<&Value> = existing_statuses
+        let pending_statuses: Vec<&Value> = existing_statuses
             .as_array()
             .into_iter()
             .flatten()
             .filter(|existing| existing["status"] == "pending")
             .collect();
-        if pending.is_empty() {
+        if pending_statuses.is_empty() {
             return self.post_status(revision, status.state, &body).await;
         }
-        for existing in pending {
+        for existing in pending_statuses {
             let mut body = body.clone();
             for key in ["pipeline_id", "ref"].into_iter().filter(|key| !existing[key].is_null()) {
                 body[key] = existing[key].clone();
             }
-            // GitLab keeps the text of a pending status. Only a new status can have another one.
+            // GitLab cannot change the description of a pending status. So cancel the old status before posting the new
+            // one.
             if status.state == CommitState::Pending && existing["description"] != body["description"] {
-                let mut canceled = body.clone();
-                canceled["state"] = "canceled".into();
-                self.post_status(revision, CommitState::Superseded, &canceled).await?;
+                let mut canceled_body = body.clone();
+                canceled_body["state"] = "canceled".into();
+                self.post_status(revision, CommitState::Superseded, &canceled_body).await?;
             }
             self.post_status(revision, status.state, &body).await?;
         }
         Ok(())
     }
 
-    /// Gitea answers 500 for the status of an unknown commit, and tells only its admins why.
+    /// Whether the forge is Gitea and does not know the commit. This needs a separate request: setting the status of an
+    /// unknown commit fails with a bare HTTP 500.
     async fn is_unknown_to_gitea(&self, revision: &Revision) -> bool {
         let path = format!("{}/git/commits/{revision}", dialect::project_path(self.provider, &self.project));
         self.provider == Provider::Gitea

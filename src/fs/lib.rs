@@ -1,7 +1,8 @@
-//! Replaces a file in one step: a reader sees the old or the new content, never a part.
+//! Replaces a file atomically: a reader sees either the old or the new content, never a partial write.
 //!
-//! The new content goes to a temporary file beside the old one, which is then renamed. That file has a fixed name, so
-//! crashes leave at most one behind, and the next replacement removes it. Only one writer may replace a file at a time.
+//! The new content is written to a temporary file in the same directory, which is then renamed. The temporary file has
+//! a fixed name, so crashes leave at most one behind, and the next replacement removes it. Only one writer may replace
+//! a given file at a time.
 
 use std::ffi::OsString;
 use std::fs::{self, File, Permissions};
@@ -14,7 +15,7 @@ use std::path::{Path, PathBuf};
 pub enum FileMode {
     /// What the umask of the process allows.
     Default,
-    /// These bits, whatever the umask is.
+    /// Exactly these permission bits, regardless of the umask.
     Exact(u32),
 }
 
@@ -30,14 +31,15 @@ pub fn replace(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
     replacement.commit()
 }
 
-/// Like [`replace`], without waiting for the disk. For files that may be lost in a power loss.
+/// Like [`replace`], but without `fsync`. Use it for files whose content may be lost in a power failure.
 pub fn replace_unsynced(path: &Path, content: &[u8], mode: FileMode) -> io::Result<()> {
     let mut replacement = Replacement::create(path, mode)?;
     replacement.file().write_all(content)?;
     replacement.rename()
 }
 
-/// Makes the creation, removal or renaming of a file survive a power loss.
+/// Calls `fsync` on the parent directory of `path`, so that creating, removing or renaming the file survives a power
+/// loss.
 pub fn sync_parent(path: &Path) -> io::Result<()> {
     let parent = path.parent().filter(|parent| !parent.as_os_str().is_empty());
     File::open(parent.unwrap_or(Path::new(".")))?.sync_all()
@@ -51,7 +53,8 @@ pub fn temporary_path(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// The new content of a file while it is written. Dropping it without [`Replacement::commit`] keeps the old content.
+/// A pending atomic replacement of a file: the temporary file that receives the new content. Dropping it without
+/// [`Replacement::commit`] keeps the old content.
 #[derive(Debug)]
 pub struct Replacement {
     path: PathBuf,
@@ -62,9 +65,9 @@ pub struct Replacement {
 impl Replacement {
     /// Creates an empty temporary file for the new content of `path`.
     pub fn create(path: &Path, mode: FileMode) -> io::Result<Self> {
-        let temporary = temporary_path(path);
+        let temp_path = temporary_path(path);
         // A file that a crash left behind may have other permissions, so it is not reused.
-        if let Err(error) = fs::remove_file(&temporary)
+        if let Err(error) = fs::remove_file(&temp_path)
             && error.kind() != ErrorKind::NotFound
         {
             return Err(error);
@@ -73,7 +76,7 @@ impl Replacement {
         if let FileMode::Exact(bits) = mode {
             options.mode(bits);
         }
-        let file = options.write(true).create_new(true).open(&temporary)?;
+        let file = options.write(true).create_new(true).open(&temp_path)?;
         let replacement = Self { path: path.to_owned(), file, is_renamed: false };
         if let FileMode::Exact(bits) = mode {
             replacement.file.set_permissions(Permissions::from_mode(bits))?;
@@ -85,7 +88,8 @@ impl Replacement {
         &self.file
     }
 
-    /// Puts the new content in place, so that it survives a power loss.
+    /// Syncs the temporary file, renames it over the old file, and syncs the directory. The new content then survives a
+    /// power loss.
     pub fn commit(mut self) -> io::Result<()> {
         self.file.sync_all()?;
         self.rename()?;
@@ -102,7 +106,8 @@ impl Replacement {
 impl Drop for Replacement {
     fn drop(&mut self) {
         if !self.is_renamed {
-            // The caller reports why the replacement failed. The unfinished file would only occupy space.
+            // Remove the unfinished temporary file. A failure to do so is ignored, because the caller reports the
+            // original error.
             let _ = fs::remove_file(temporary_path(&self.path));
         }
     }

@@ -1,6 +1,7 @@
 //! Expands the `address` of a Resource into documents: an `IPaddr2` resource with its Order and its Colocation.
 //!
-//! Every value of these has the place of the address, so that findings point there.
+//! All values in the generated documents get the source span of the `address` field, so that findings point at that
+//! field.
 
 use super::generated::{new_document, roots_of_kind};
 use super::schema::structure::to_json;
@@ -10,10 +11,11 @@ use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// The settings that the address copies from its service, so that it is not stopped while the service keeps running.
+/// The settings that the generated address resource copies from its service, so that the address stays up as long as
+/// the service does.
 const COPIED_FIELDS: [&str; 3] = ["managed", "maintenance", "quorumLoss"];
 
-/// The address and the length of its prefix.
+/// Parses `IP` or `IP/PREFIX` into the IP address and the optional prefix length.
 pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
     let Some((address, prefix)) = text.split_once('/') else { return Some((text.parse().ok()?, None)) };
     let address: IpAddr = address.parse().ok()?;
@@ -22,8 +24,8 @@ pub(super) fn parse_cidr(text: &str) -> Option<(IpAddr, Option<u8>)> {
     (1..=max_prefix).contains(&prefix).then_some((address, Some(prefix)))
 }
 
-/// The documents that the addresses in these documents imply. A document that already exists, as in the output of
-/// `hafen render`, is not generated again.
+/// Generates a Resource, an Order and a Colocation for each Resource that has an `address`. Documents that already
+/// exist, as in the output of `hafen render`, are not generated again.
 pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
     let mut clone_by_resource = BTreeMap::new();
     for (_, clone) in roots_of_kind(documents, Kind::Clone) {
@@ -37,13 +39,15 @@ pub(super) fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDoc
         }
     }
     if !generated.is_empty() {
-        let existing: BTreeSet<_> = documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
-        generated.retain(|(_, document)| !existing.contains(&document_identity(&document.root)));
+        let existing_documents: BTreeSet<_> =
+            documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
+        generated.retain(|(_, document)| !existing_documents.contains(&document_identity(&document.root)));
     }
     generated
 }
 
-/// A resource of the same name with another address is a duplicate, and gets its finding.
+/// The key that decides whether a generated document already exists: kind, name and IP address. A resource with the
+/// same name but another IP address does not match, and is later reported as a duplicate name.
 fn document_identity(root: &YamlNode) -> [Option<&str>; 3] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "params", "ip"])]
 }

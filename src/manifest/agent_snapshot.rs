@@ -1,11 +1,11 @@
 //! Metadata of the agents in Debian's packages, for machines that do not have these agents.
 //!
 //! Input → output: `agents.txt`, a snapshot made from installed packages (`make agents`) → the entries that are missing
-//! in an [`AgentCatalogue`]. Each agent has one line with its package and suggested time-outs, followed by one line for
+//! in an [`AgentCatalogue`]. Each agent has one line with its package and suggested timeouts, followed by one line for
 //! each parameter. [`format_snapshot`] writes this format.
 //!
-//! Invariants: metadata of installed agents takes precedence over the snapshot. If neither has agents of a provider,
-//! nothing is known about them.
+//! Invariants: metadata of installed agents takes precedence over the snapshot. If a provider has no agents in either
+//! source, nothing is known about its agents.
 //!
 //! Deliberately absent: descriptions of optional parameters, defaults, and support for reloading. The spec of a cluster
 //! uses only metadata that its nodes have.
@@ -14,17 +14,18 @@ use crate::check::agents::agent_family;
 use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
 use std::collections::{BTreeMap, BTreeSet};
 
-const SNAPSHOT: &str = include_str!("agents.txt");
+const AGENT_SNAPSHOT: &str = include_str!("agents.txt");
 
-/// Adds agents from the snapshot: the names of all agents of providers that have nothing installed here, and the
-/// metadata of the agents in `names` that are not installed here.
+/// Completes a catalogue with agents from the snapshot of Debian's packages that is compiled into hafen. For a provider
+/// with no agent installed on this machine, it adds the names of all agents. For the agents in `names` that are not
+/// installed, it also adds the metadata.
 pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> AgentCatalogue {
-    let families: BTreeSet<String> =
+    let installed_families: BTreeSet<String> =
         catalogue.installed.iter().filter_map(|name| agent_family(name)).map(str::to_owned).collect();
-    for agent in parse_snapshot(SNAPSHOT) {
+    for agent in parse_snapshot(AGENT_SNAPSHOT) {
         let is_installed = catalogue.installed.contains(agent.name) || catalogue.metadata.contains_key(agent.name);
         let is_referenced = names.contains(agent.name);
-        let family_is_installed = agent_family(agent.name).is_some_and(|family| families.contains(family));
+        let family_is_installed = agent_family(agent.name).is_some_and(|family| installed_families.contains(family));
         if is_installed || (family_is_installed && !is_referenced) {
             continue;
         }
@@ -38,10 +39,11 @@ pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> Agen
 
 /// The packages from which the snapshot was made, as `PACKAGE VERSION`.
 pub fn packages() -> BTreeSet<&'static str> {
-    parse_snapshot(SNAPSHOT).map(|agent| agent.package).collect()
+    parse_snapshot(AGENT_SNAPSHOT).map(|agent| agent.package).collect()
 }
 
-/// The text of a snapshot. `agents`: by name, the package with its version and the metadata.
+/// Formats agent metadata in the format of `agents.txt`. `agents` maps each agent's name to its package (with the
+/// version) and its metadata.
 pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> String {
     let mut text = String::from(
         "# What agents say of themselves, from the packages named here. Generated: `make agents`.\n\
@@ -77,13 +79,15 @@ pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> St
     text
 }
 
-/// Stands for a space inside a word, because spaces separate the words of a line.
+/// Replaces a space inside a column of `agents.txt`, because spaces separate the columns.
 const ESCAPED_SPACE: &str = "%20";
 
-/// Actions whose suggested time-outs are checked, or that an agent may not have.
+/// The agent actions that the snapshot records. The manifest checks need their suggested timeouts, or need to know
+/// whether the agent supports them.
 const SNAPSHOT_ACTIONS: [&str; 7] = ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
 
-/// One agent of a snapshot.
+/// One agent's entry in `agents.txt`, the built-in snapshot of agent metadata. Timeouts and parameters are still
+/// unparsed.
 struct BundledAgent<'a> {
     name: &'a str,
     package: &'a str,
@@ -96,14 +100,15 @@ fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
     let mut rest = snapshot;
     std::iter::from_fn(move || {
         while !rest.is_empty() {
-            let (line, after) = rest.split_once('\n').unwrap_or((rest, ""));
+            let (line, following_lines) = rest.split_once('\n').unwrap_or((rest, ""));
             let mut parameters_len = 0;
-            while after[parameters_len..].starts_with(' ') {
-                parameters_len +=
-                    after[parameters_len..].find('\n').map_or(after.len() - parameters_len, |end| end + 1);
+            while following_lines[parameters_len..].starts_with(' ') {
+                parameters_len += following_lines[parameters_len..]
+                    .find('\n')
+                    .map_or(following_lines.len() - parameters_len, |end| end + 1);
             }
-            let parameters = &after[..parameters_len];
-            rest = &after[parameters_len..];
+            let parameters = &following_lines[..parameters_len];
+            rest = &following_lines[parameters_len..];
             if line.starts_with('#') {
                 continue;
             }
@@ -165,13 +170,13 @@ mod tests {
 
     #[test]
     fn the_snapshot_reads_back_as_it_was_written() {
-        let parsed = parse_snapshot(SNAPSHOT)
+        let parsed = parse_snapshot(AGENT_SNAPSHOT)
             .map(|agent| (agent.name.to_owned(), (agent.package.to_owned(), agent.to_metadata())))
             .collect::<BTreeMap<_, _>>();
         assert!(parsed.len() > 200, "{}", parsed.len());
         let rewritten = format_snapshot(&parsed);
-        let first_difference = rewritten.lines().zip(SNAPSHOT.lines()).find(|(a, b)| a != b);
-        assert!(rewritten == SNAPSHOT, "written again it differs, run `make agents`: {first_difference:?}");
+        let first_difference = rewritten.lines().zip(AGENT_SNAPSHOT.lines()).find(|(a, b)| a != b);
+        assert!(rewritten == AGENT_SNAPSHOT, "written again it differs, run `make agents`: {first_difference:?}");
         let (package, address) = &parsed["ocf:heartbeat:IPaddr2"];
         assert!(package.starts_with("resource-agents "));
         assert!(address.parameters["ip"].must_be_set() && address.parameters["ip"].unique);

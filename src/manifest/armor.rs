@@ -1,6 +1,6 @@
 //! Finds out who can decrypt an age file, without decrypting it.
 //!
-//! Input → output: an age file in ASCII armor → the kinds of its recipients, one for each; or the fault in the file.
+//! Input → output: an age file in ASCII armor → the kinds of its recipients, one for each; or the error in the file.
 //! Rules: the age file encryption format, version 1 (age-encryption.org/v1), and its armor, which is strict PEM.
 //!
 //! Deliberately absent: decryption. Only a key of a recipient can tell whether the header was changed.
@@ -11,16 +11,16 @@ use base64::engine::general_purpose::{STANDARD, STANDARD_NO_PAD};
 const ARMOR_BEGIN: &str = "-----BEGIN AGE ENCRYPTED FILE-----";
 const ARMOR_END: &str = "-----END AGE ENCRYPTED FILE-----";
 const AGE_VERSION_LINE: &str = "age-encryption.org/v1";
-/// The most recipients: enough for each node of a large cluster and its admins. A node that decrypts the secret needs
-/// one curve multiplication for each recipient.
+/// The maximum number of recipients of an age-encrypted secret: enough for all nodes of a large cluster and its admins.
+/// Decryption costs one curve multiplication per recipient.
 pub(super) const MAX_RECIPIENTS: usize = 100;
-/// The longest armor: enough for the longest secret with the most recipients.
+/// The maximum size of an ASCII-armored age file. It fits the longest secret with the maximum number of recipients.
 pub(super) const MAX_ARMOR_BYTES: usize = 192 * 1024;
 /// The length of each line of armor except the last.
 const ARMOR_LINE_LENGTH: usize = 64;
 /// The shortest payload: a nonce and the authentication tag of an empty text.
 const MIN_PAYLOAD_BYTES: usize = 32;
-/// The kind of the nodes' own keys.
+/// The age recipient type of the keys that nodes have.
 pub(super) const NODE_KEY_KIND: &str = "X25519";
 
 /// Why no node can decrypt a secret. The message continues "the secret `NAME` …".
@@ -49,7 +49,7 @@ pub(super) enum ArmorError {
 }
 
 impl ArmorError {
-    /// What the user can do about it.
+    /// The help text that tells the user how to fix this error.
     pub fn help(&self) -> &'static str {
         match self {
             Self::TooLong
@@ -71,22 +71,23 @@ impl ArmorError {
     }
 }
 
-/// The kinds of keys that can decrypt this file.
+/// The type of each recipient of an ASCII-armored age file, such as `X25519`. Fails if the file is malformed or has no
+/// recipient that could be a node.
 pub(super) fn recipient_kinds(text: &str) -> Result<Vec<String>, ArmorError> {
-    let kinds = parse_header(&dearmor(text)?).ok_or(ArmorError::InvalidHeader)?;
-    if kinds.iter().any(|kind| kind == "scrypt") {
+    let recipient_types = parse_header(&dearmor(text)?).ok_or(ArmorError::InvalidHeader)?;
+    if recipient_types.iter().any(|kind| kind == "scrypt") {
         return Err(ArmorError::Passphrase);
     }
-    if kinds.iter().all(|kind| kind.starts_with("mlkem")) {
+    if recipient_types.iter().all(|kind| kind.starts_with("mlkem")) {
         return Err(ArmorError::OnlyPostQuantumKeys);
     }
-    if !kinds.iter().any(|kind| kind == NODE_KEY_KIND) {
-        return Err(ArmorError::NoNodeKey { kinds });
+    if !recipient_types.iter().any(|kind| kind == NODE_KEY_KIND) {
+        return Err(ArmorError::NoNodeKey { kinds: recipient_types });
     }
-    if kinds.len() > MAX_RECIPIENTS {
-        return Err(ArmorError::TooManyRecipients { count: kinds.len() });
+    if recipient_types.len() > MAX_RECIPIENTS {
+        return Err(ArmorError::TooManyRecipients { count: recipient_types.len() });
     }
-    Ok(kinds)
+    Ok(recipient_types)
 }
 
 /// Removes space around the armor and at the ends of its lines, so that the same secret always gives the same text.
@@ -111,21 +112,22 @@ fn dearmor(text: &str) -> Result<Vec<u8>, ArmorError> {
     STANDARD.decode(base64_lines.concat()).map_err(|_| ArmorError::InvalidBase64)
 }
 
-/// The first word of every stanza. None: this is no valid header, or no payload follows.
+/// Parses an age header, and returns the type (the first word) of each recipient stanza. Returns `None` if the header
+/// is invalid or no payload follows it.
 fn parse_header(bytes: &[u8]) -> Option<Vec<String>> {
     let mut rest = bytes;
 
     if take_line(&mut rest)? != AGE_VERSION_LINE {
         return None;
     }
-    let mut kinds = Vec::new();
+    let mut recipient_types = Vec::new();
     loop {
         let text = take_line(&mut rest)?;
         if let Some(mac) = text.strip_prefix("--- ") {
             STANDARD_NO_PAD.decode(mac).ok()?;
-            return (!kinds.is_empty() && rest.len() >= MIN_PAYLOAD_BYTES).then_some(kinds);
+            return (!recipient_types.is_empty() && rest.len() >= MIN_PAYLOAD_BYTES).then_some(recipient_types);
         }
-        kinds.push(text.strip_prefix("-> ")?.split(' ').next()?.to_owned());
+        recipient_types.push(text.strip_prefix("-> ")?.split(' ').next()?.to_owned());
         // The body of a stanza ends with the first line that is shorter than a full line.
         while take_line(&mut rest)?.len() == ARMOR_LINE_LENGTH {}
     }

@@ -1,4 +1,4 @@
-//! The documents of a tree, by kind and name.
+//! All manifest documents, indexed by kind and name.
 //!
 //! Input → output: the YAML documents of all files → a [`DocumentTree`]: the kind and name of each document, and its
 //! fields as raw types if it is well-formed. Findings: unknown kinds, all findings of `structure`, and duplicate names.
@@ -15,15 +15,15 @@ use serde::de::DeserializeOwned;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// One manifest.
+/// One manifest document: its YAML nodes, its kind, name and labels, and its deserialized `spec`.
 pub(super) struct Doc {
     pub file: usize,
     pub root: YamlNode,
     pub kind: Kind,
-    /// Empty if the name could not be read.
+    /// The document's `metadata.name`. Empty if it could not be read.
     pub name: String,
     pub labels: BTreeMap<String, String>,
-    /// None: the document has errors.
+    /// The deserialized `spec` section. `None` if the document has errors.
     pub spec: Option<RawSpec>,
 }
 
@@ -45,12 +45,13 @@ pub(super) enum RawSpec {
 }
 
 impl Doc {
-    /// The place of a field below `spec`. If the field is not written: the place of the document's name.
+    /// The span of the value at this path below `spec`. Falls back to the span of the document's name if the field is
+    /// absent.
     pub fn span(&self, path: &[&str]) -> SourceSpan {
         self.root.get("spec").and_then(|spec| spec.get_path(path)).map_or_else(|| self.name_span(), YamlNode::head_span)
     }
 
-    /// The place of the key of a field below `spec`.
+    /// The source span of the key of a field below `spec`.
     pub fn key_span(&self, path: &[&str]) -> SourceSpan {
         let Some((last, parents)) = path.split_last() else { return self.name_span() };
         let parent = self.root.get("spec").and_then(|spec| spec.get_path(parents));
@@ -62,7 +63,7 @@ impl Doc {
     }
 }
 
-/// The name spaces. Resources, groups and clones share one.
+/// A namespace for document names. Resources, groups, clones and bundles share one, and every other kind has its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum NameSpace {
     Resources,
@@ -86,19 +87,19 @@ pub(super) fn name_space(kind: Kind) -> NameSpace {
     }
 }
 
-/// All documents, ordered by file and by place in the file.
+/// All documents, ordered by file and position.
 pub(super) struct DocumentTree {
     pub docs: Vec<Doc>,
-    names: BTreeMap<NameSpace, BTreeMap<String, usize>>,
-    /// Kinds with at least one malformed document. Rules about all documents of such a kind cannot be checked.
+    doc_index_by_name: BTreeMap<NameSpace, BTreeMap<String, usize>>,
+    /// The kinds that have at least one malformed document. Checks that need all documents of such a kind are skipped.
     pub broken_kinds: BTreeSet<Kind>,
     /// True if the kind of a document is unknown, or if a file could not be read to its end.
     pub is_incomplete: bool,
 }
 
-macro_rules! of_kind {
+macro_rules! document_iterators {
     ($($method:ident: $variant:ident($raw:ident)),* $(,)?) => { $(
-        /// The well-formed documents of this kind, ordered by file and by place in the file.
+        /// The well-formed documents of this kind, ordered by file and position.
         pub fn $method(&self) -> impl Iterator<Item = (&Doc, &raw::$raw)> {
             self.docs.iter().filter_map(|doc| match &doc.spec {
                 Some(RawSpec::$variant(spec)) => Some((doc, spec)),
@@ -109,7 +110,7 @@ macro_rules! of_kind {
 }
 
 impl DocumentTree {
-    of_kind! {
+    document_iterators! {
         clusters: Cluster(RawCluster),
         nodes: Node(RawNode),
         devices: FencingDevice(RawFencingDevice),
@@ -145,11 +146,11 @@ impl DocumentTree {
     /// The document with this kind and name. Resources, groups and clones share one name space, so each of these kinds
     /// finds all of them.
     pub fn find(&self, kind: Kind, name: &str) -> Option<&Doc> {
-        self.names.get(&name_space(kind)).and_then(|names| names.get(name)).map(|index| &self.docs[*index])
+        self.doc_index_by_name.get(&name_space(kind)).and_then(|names| names.get(name)).map(|index| &self.docs[*index])
     }
 
-    /// The position of each Resource, Group and Clone among all of them, by name. Files are ordered by path, and
-    /// documents in a file as written.
+    /// Maps the name of each Resource, Group, Clone and Bundle to its index in declaration order: by file path, then by
+    /// position in the file.
     pub fn resource_ranks(&self) -> BTreeMap<&str, u32> {
         let services = self.docs.iter().filter(|doc| name_space(doc.kind) == NameSpace::Resources);
         services.zip(0..).map(|(doc, rank)| (doc.name.as_str(), rank)).collect()
@@ -157,7 +158,7 @@ impl DocumentTree {
 
     /// All names that a reference to this kind can use.
     pub fn names(&self, kind: Kind) -> impl Iterator<Item = &str> {
-        self.names.get(&name_space(kind)).into_iter().flat_map(|names| names.keys().map(String::as_str))
+        self.doc_index_by_name.get(&name_space(kind)).into_iter().flat_map(|names| names.keys().map(String::as_str))
     }
 }
 
@@ -166,7 +167,7 @@ pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut
     let schemas = ManifestSchemas::generate();
     let mut tree = DocumentTree {
         docs: Vec::new(),
-        names: BTreeMap::new(),
+        doc_index_by_name: BTreeMap::new(),
         broken_kinds: BTreeSet::new(),
         is_incomplete: report.has_errors(),
     };
@@ -185,7 +186,7 @@ pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut
 }
 
 fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingReport) {
-    let names = tree.names.entry(name_space(doc.kind)).or_default();
+    let names = tree.doc_index_by_name.entry(name_space(doc.kind)).or_default();
     let index = tree.docs.len();
     // Several Clusters are an error by themselves, even if their names differ.
     match names.get(&doc.name) {
@@ -205,7 +206,8 @@ fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingRepo
     tree.docs.push(doc);
 }
 
-/// None: not even the kind of the document is known.
+/// Checks one YAML document against its schema and deserializes it. Returns `None` if its `apiVersion` or `kind` is
+/// missing or unknown.
 fn read_document(
     schemas: &ManifestSchemas,
     file: usize,
@@ -231,7 +233,8 @@ fn read_document(
     Some(doc)
 }
 
-/// Reads apiVersion and kind. The document is checked against a schema only if both are known.
+/// Checks `apiVersion` and `kind`, and returns the kind if both are known. Only then can the document be checked
+/// against a schema.
 pub(super) fn check_header(file: usize, root: &YamlNode, has_errors: bool, report: &mut FindingReport) -> Option<Kind> {
     let is_known_version = root.str_at(&["apiVersion"]) == Some(API_VERSION);
     // A syntax error can hide these fields, and it is already reported. So do not report them as missing.
@@ -297,8 +300,8 @@ fn into_label((key, value): (String, raw::RawString)) -> (String, String) {
     (key, value.0)
 }
 
-/// Reads `metadata` or `spec` into its type. A value that passed the schema check can still fail here. Then the error
-/// is reported at the place where serde stopped.
+/// Deserializes the section `metadata` or `spec`. A value that passed the schema check can still fail here; the finding
+/// then points at the field where serde stopped.
 fn deserialize_section<T: DeserializeOwned>(doc: &Doc, key: &str, report: &mut FindingReport) -> Option<T> {
     let node = doc.root.get(key)?;
     match serde_path_to_error::deserialize(structure::to_json(node)) {

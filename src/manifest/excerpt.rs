@@ -1,4 +1,5 @@
-//! One document of a file, to be edited as text or value by value. All bytes that were not edited stay.
+//! Edits one document of a manifest file, either as a whole or value by value. All bytes that were not edited are
+//! preserved.
 
 use super::SourceFile;
 use super::yaml::parser;
@@ -7,30 +8,31 @@ use std::ops::Range;
 
 /// One document, with the text of its file before and after it.
 pub struct DocumentExcerpt<'a> {
-    before: &'a str,
+    text_before: &'a str,
     pub text: &'a str,
-    after: &'a str,
+    text_after: &'a str,
 }
 
 /// A value below `spec` that is written on one line.
 pub struct EditableField {
-    /// Such as `params.ip`.
+    /// The path of the field below `spec`, such as `params.ip`.
     pub name: String,
     pub value: String,
     byte_range: Range<usize>,
 }
 
 impl<'a> DocumentExcerpt<'a> {
-    /// The document around a line. Without a line, or beyond the end: the whole file.
+    /// Selects the document that contains this line of the file. Selects the whole file if `line` is `None` or beyond
+    /// the end.
     pub fn at_line(file: &'a str, line: Option<u32>) -> Self {
         let line = line.filter(|line| *line as usize <= file.lines().count());
         let mut start = 0;
         let mut end = 0;
-        for (text, number) in file.split_inclusive('\n').zip(1..) {
+        for (text, line_number) in file.split_inclusive('\n').zip(1..) {
             let is_separator =
                 text.strip_prefix("---").is_some_and(|rest| rest.chars().next().is_none_or(char::is_whitespace));
             if is_separator && let Some(line) = line {
-                if number > line {
+                if line_number > line {
                     break;
                 }
                 // A separator with more text after it is a part of the document.
@@ -38,15 +40,15 @@ impl<'a> DocumentExcerpt<'a> {
             }
             end += text.len();
         }
-        Self { before: &file[..start], text: &file[start..end], after: &file[end..] }
+        Self { text_before: &file[..start], text: &file[start..end], text_after: &file[end..] }
     }
 
     pub fn first_line(&self) -> u32 {
-        self.before.lines().count() as u32 + 1
+        self.text_before.lines().count() as u32 + 1
     }
 
-    /// The file with this text in place of the document. Browsers change the ends of all lines, so each line that stays
-    /// gets its own end back, and new lines get that of the first.
+    /// Returns the whole file with this document replaced by `edited_text`. Browsers normalize line endings, so each
+    /// existing line gets its original ending back. New lines get the ending of the document's first line.
     pub fn with_text(&self, edited_text: &str) -> String {
         let lines_with_endings: Vec<&str> = self.text.split_inclusive('\n').collect();
         let default_ending =
@@ -62,14 +64,14 @@ impl<'a> DocumentExcerpt<'a> {
                 }
             }
         }
-        if self.after.is_empty()
+        if self.text_after.is_empty()
             && !edited_text.ends_with('\n')
             && let Some(last) = line_endings.last_mut()
         {
             *last = "";
         }
         let lines = new_lines.into_iter().zip(line_endings).flat_map(|(line, ending)| [line, ending]);
-        [self.before].into_iter().chain(lines).chain([self.after]).collect()
+        [self.text_before].into_iter().chain(lines).chain([self.text_after]).collect()
     }
 
     /// The values that can be edited, in the order of the text.
@@ -98,7 +100,7 @@ impl<'a> DocumentExcerpt<'a> {
                 }
             }
         }
-        // An alias repeats the values of its anchor.
+        // A YAML alias yields the same byte ranges as its anchor, so remove the duplicates.
         fields.sort_by_key(|field| field.byte_range.start);
         fields.dedup_by_key(|field| field.byte_range.start);
         fields
@@ -116,8 +118,8 @@ impl<'a> DocumentExcerpt<'a> {
         is_editable.then_some(start..start + source_text.len())
     }
 
-    /// The file with new values, by the position of their fields. A value keeps its quotes, or gets some if it needs
-    /// them.
+    /// Returns the whole file with some values replaced. `new_value_at` gives the new value for an index into
+    /// [`Self::fields`]. A value keeps its quotes, and is quoted if YAML requires it.
     pub fn with_values<'v>(&self, new_value_at: impl Fn(usize) -> Option<&'v str>) -> String {
         let mut text = self.text.to_owned();
         for (index, field) in self.fields().into_iter().enumerate().rev() {
@@ -130,7 +132,7 @@ impl<'a> DocumentExcerpt<'a> {
                 if is_plain_safe && old_text == field.value { value.to_owned() } else { quote_like(value, old_text) };
             text.replace_range(field.byte_range, &new_text);
         }
-        [self.before, &text, self.after].concat()
+        [self.text_before, &text, self.text_after].concat()
     }
 }
 

@@ -5,13 +5,14 @@ use crate::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlScala
 use hafen_model::Kind;
 use serde_json::{Value as Json, json};
 
-/// The roots of the documents of one kind, each with its file.
+/// The root nodes of all documents of one kind, each with the index of its file.
 pub(super) fn roots_of_kind(documents: &[(usize, YamlDocument)], kind: Kind) -> Vec<(usize, &YamlNode)> {
     let roots = documents.iter().map(|(file, document)| (*file, &document.root));
     roots.filter(|(_, root)| root.kind() == Some(kind)).collect()
 }
 
-/// A document whose keys and values all have this span, so that findings about them point there.
+/// Builds a generated document. All its keys and values get `span`, so that findings about them point at the field that
+/// the document was generated from.
 pub(super) fn new_document(kind: Kind, name: &str, spec: &Json, span: SourceSpan) -> YamlDocument {
     let json = json!({ "apiVersion": API_VERSION, "kind": kind.as_str(), "metadata": { "name": name }, "spec": spec });
     YamlDocument { root: json_to_yaml(&json, span), has_errors: false, is_truncated: false }

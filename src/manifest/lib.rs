@@ -1,9 +1,9 @@
-//! Reads manifests and finds their faults.
+//! Parses and validates manifests.
 //!
 //! Input → output: files as bytes, and what is known about agents → a [`Spec`] or all findings at once, each with its
-//! place and a suggestion.
+//! source location and a suggestion.
 //!
-//! The steps: `yaml` reads a file and records the place of every value → `overlay` combines bases, patches and
+//! The steps: `yaml` reads a file and records the source span of every value → `overlay` combines bases, patches and
 //! variables, if there are any → `document` finds the kind of each document, while `schema` checks the fields and
 //! `findings` reads which findings the files waive → `check` checks names, constraints, nodes, fencing and agents →
 //! `resolve` fills in the defaults → `check::file_sets` renders the files of services.
@@ -59,7 +59,7 @@ use resolve::topology::ResourceTopology;
 use std::collections::{BTreeMap, BTreeSet};
 use yaml::tree::{YamlDocument, YamlNode};
 
-/// One file of a tree of manifests.
+/// One input file: a manifest, a template or a SOPS file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SourceFile {
     /// The path, relative to the root of the manifests.
@@ -68,13 +68,13 @@ pub struct SourceFile {
 }
 
 impl SourceFile {
-    /// The text, whatever system it was saved on. None: the file is no text.
+    /// Decodes the file as UTF-8 or UTF-16, and normalizes its line endings. Returns `None` if the file is not text.
     pub fn text(&self) -> Option<String> {
         text::decode(self.bytes.clone())
     }
 }
 
-/// What a reader finds below a directory.
+/// The files that were read from a directory of manifests, and the files that were skipped.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SourceTree {
     pub files: Vec<SourceFile>,
@@ -82,20 +82,21 @@ pub struct SourceTree {
     pub skipped: Vec<SkippedFile>,
 }
 
-/// The result of reading a tree.
+/// The result of parsing and validating all manifests of a cluster.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Loaded {
-    /// None if and only if the findings contain an error.
+    /// The validated configuration of the cluster. `None` if and only if the findings contain an error.
     pub spec: Option<Spec>,
-    /// For `hafen simulate`. Empty if there is no spec.
+    /// The Scenario documents, which `hafen simulate` runs. Empty if there is no spec.
     pub scenarios: Vec<Scenario>,
-    /// The findings, ordered by file and place.
+    /// The findings, ordered by file and position.
     pub diagnostics: Vec<Diagnostic>,
     /// Findings that a comment in the file waives, in the same order. They are not in `diagnostics`.
     pub waived: Vec<Waived>,
-    /// Files with the public keys of signers. The caller knows whether they exist.
+    /// The files with public keys that the signature rules name. The caller must check that they exist.
     pub signers: Vec<SignersFile>,
-    /// The resources that a comment takes out of `survive`, with its reason. That check needs the planner.
+    /// The resources that a waiver comment exempts from the Cluster's `survive` check, each with the waiver's reason.
+    /// The caller runs that check, because it needs the planner.
     pub survive_waivers: BTreeMap<ResourceId, String>,
 }
 
@@ -113,27 +114,27 @@ pub struct Waived {
 pub enum Purpose {
     /// A cluster will run the manifests.
     Run,
-    /// The manifests are only planned. Faults that matter only to a running cluster become warnings. An imported
-    /// Pacemaker cluster has such faults: for example, its nodes may have no addresses.
+    /// The manifests are only planned. Errors that matter only to a running cluster become warnings. An imported
+    /// Pacemaker cluster has such errors: for example, its nodes may have no addresses.
     Plan,
 }
 
-/// Reads a tree of manifests for a cluster. The order of the files does not matter.
+/// Parses and validates the manifests that a cluster will run. The order of the files does not matter.
 pub fn load(files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
     load_for(Purpose::Run, files, catalogue)
 }
 
-/// Reads a tree of manifests for this purpose.
+/// Like [`load`], but `purpose` decides which findings are errors.
 pub fn load_for(purpose: Purpose, files: &[SourceFile], catalogue: &AgentCatalogue) -> Loaded {
     load_and_check(purpose, files, &[], catalogue)
 }
 
-/// Like [`load`], with findings about the files that the reader skipped.
+/// Like [`load`], but also reports each file in [`SourceTree::skipped`].
 pub fn load_tree(tree: &SourceTree, catalogue: &AgentCatalogue) -> Loaded {
     load_and_check(Purpose::Run, &tree.files, &tree.skipped, catalogue)
 }
 
-/// The findings about the files that a reader skipped, for commands that do not check manifests.
+/// One finding for each file that was skipped while a directory was read. For commands that do not validate manifests.
 pub fn skipped_file_diagnostics(skipped: &[SkippedFile]) -> Vec<Diagnostic> {
     let mut report = FindingReport::new(Purpose::Run, &[]);
     report.add_skipped_files(skipped);
@@ -177,8 +178,8 @@ fn load_and_check(
     guests::check::check(&tree, &topology, &mut report);
     let mut spec = if report.has_errors() { None } else { resolve::resolve(&tree, &topology, &files, catalogue) };
     if let Some(spec) = &mut spec {
-        let files_secrets = secrets.insert_into(spec);
-        let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_secrets);
+        let files_document_secrets = secrets.insert_into(spec);
+        let file_sets = resolve::file_sets::collect_file_sets(&tree, &files, spec, files_document_secrets);
         spec.files = check::file_sets::check(file_sets, spec, &files, &mut report).into();
         spec.guests = guests::resolve(&tree, &spec.files);
         check::node_needs::check(&tree, spec, &mut report);
@@ -229,7 +230,7 @@ fn has_metadata(name: &str) -> bool {
     match name.parse() {
         Ok(AgentRef::Ocf { .. }) => true,
         Ok(AgentRef::Systemd { .. } | AgentRef::Foreign { .. }) => false,
-        // The names become programs to run, so a name must not lead to another directory.
+        // Fence agents are executed by this name, so it must not contain a `/`.
         Err(_) => name.starts_with("fence_") && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.".contains(c)),
     }
 }

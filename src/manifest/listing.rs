@@ -1,7 +1,7 @@
-//! Lists the fields of documents as written, to compare two trees.
+//! Lists the fields of documents as written, to compare two versions of the manifests.
 //!
-//! Input → output: files → a [`ManifestListing`]: for each document every single value and every list of single values,
-//! with its place.
+//! Input → output: files → a [`ManifestListing`]: for each document every scalar and every list of scalars, with its
+//! source location.
 //!
 //! Deliberately absent: checks. Documents without a kind or a name are left out; `load` reports them.
 
@@ -45,23 +45,24 @@ fn list_document(files: &[&SourceFile], file: usize, document: &YamlDocument) ->
     Some((kind, name, ListedObject { at: location, fields: lister.fields }))
 }
 
-/// Adds a field with the digest of each template and what it includes, so that a change of these shows.
+/// Adds a field `files.PATH.content` for each template. It holds a digest of the template and its includes, so that a
+/// change to any of them appears in a diff.
 fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize, root: &YamlNode) {
     for entry in root.entries_at(&["spec", "files"]) {
-        let mut pending = templates::templates_of_entry(files, file, &entry.value);
-        let mut visited = Vec::new();
+        let mut unvisited_paths = templates::templates_of_entry(files, file, &entry.value);
+        let mut visited_files = Vec::new();
         let mut combined_text = String::new();
-        while let Some(path) = pending.pop() {
+        while let Some(path) = unvisited_paths.pop() {
             let Some(file_index) = templates::file_index_of(files, &path) else { continue };
-            if visited.contains(&file_index) {
+            if visited_files.contains(&file_index) {
                 continue;
             }
             let text = files[file_index].text().unwrap_or_default();
-            pending.extend(hafen_files::included_paths(&path, &text));
+            unvisited_paths.extend(hafen_files::included_paths(&path, &text));
             combined_text += &text;
-            visited.push(file_index);
+            visited_files.push(file_index);
         }
-        if let Some(first) = visited.first() {
+        if let Some(first) = visited_files.first() {
             let value = format!("(template {})", Digest::of(combined_text.as_bytes()).short());
             let location = Origin { file: files[*first].path.clone(), line: 1, column: 1 };
             object.fields.insert(
@@ -72,8 +73,8 @@ fn list_templates(object: &mut ListedObject, files: &[&SourceFile], file: usize,
     }
 }
 
-/// Replaces encrypted values by their short digest, which changes if the value changes. Values of SOPS files are in no
-/// manifest, so each becomes an additional field.
+/// Replaces each encrypted value by a short digest, so that a diff shows a change but no ciphertext. A value in a SOPS
+/// file is not part of the manifest, so its digest is added as an extra field.
 fn redact_secrets(object: &mut ListedObject, files: &[&SourceFile]) {
     let mut sops_keys = BTreeMap::new();
     for (name, field) in object.fields.iter_mut().filter(|(name, _)| name.starts_with("secrets")) {
@@ -118,7 +119,7 @@ struct FieldLister<'a> {
 }
 
 impl FieldLister<'_> {
-    /// The recursion is limited by the largest depth of a tree.
+    /// Adds a field, or recursively all fields nested in it. The parser's nesting limit bounds the recursion.
     fn add_field(&mut self, path: &str, name: &str, node: &YamlNode) {
         match &node.value {
             YamlValue::Map(entries) if !entries.is_empty() => {
@@ -140,8 +141,7 @@ impl FieldLister<'_> {
     }
 }
 
-/// Whether this is a single value, or a list of single values. A nested list such as `[[ipmi-n1], [pdu-a, pdu-b]]`
-/// counts too.
+/// Whether this is a scalar, or a list of scalars. A nested list such as `[[ipmi-n1], [pdu-a, pdu-b]]` counts too.
 pub(super) fn is_scalar_or_scalar_list(node: &YamlNode) -> bool {
     match &node.value {
         YamlValue::Scalar(_) => true,

@@ -21,14 +21,14 @@ use serde_json::Value as Json;
 #[derive(Debug, Clone, PartialEq)]
 pub struct RenderedManifests {
     pub documents: Vec<RenderedDocument>,
-    /// Faults in the files or their overlays. If one of them is an error, some documents are missing.
+    /// Findings about the files or their overlays. If one of them is an error, some documents are missing.
     pub diagnostics: Vec<Diagnostic>,
 }
 
-/// One document.
+/// One manifest document as `hafen render` prints it, after overlays are applied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RenderedDocument {
-    /// The place of the document's name.
+    /// The source span of the document's name.
     pub origin: Origin,
     pub value: Json,
     pub lines: Vec<RenderedLine>,
@@ -38,11 +38,12 @@ pub struct RenderedDocument {
 #[derive(Debug, Clone, PartialEq)]
 pub struct RenderedLine {
     pub text: String,
-    /// None: the line contains only the key of the lines below it.
+    /// The field whose value is on this line. `None` if the line has only a key, and the value follows on the lines
+    /// below.
     pub field: Option<RenderedField>,
 }
 
-/// A field with a single value, a list of single values, or an empty map.
+/// A field with a scalar, a list of scalars, or an empty map.
 #[derive(Debug, Clone, PartialEq, Serialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RenderedField {
@@ -59,15 +60,15 @@ pub struct FieldOrigin {
     pub from: FieldSource,
     /// The file that contains the value.
     pub file: String,
-    /// Counts from 1.
+    /// The line number, starting at 1.
     pub line: u32,
-    /// Counts from 1, in characters.
+    /// The column in characters, starting at 1.
     pub column: u32,
     /// The variables that gave the whole value or a part of it.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub variables: Vec<String>,
-    /// Related places, as `FILE:LINE:COLUMN`. If the whole value is a variable: where the variable is used. If
-    /// variables are parts of a text: where their values are written.
+    /// Related source locations, as `FILE:LINE:COLUMN`. If the whole value is a variable, this is where the variable is
+    /// used. If variables are interpolated into a string, this is where their values are defined.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "see")]
     pub related: Vec<String>,
@@ -77,17 +78,17 @@ pub struct FieldOrigin {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, schemars::JsonSchema)]
 #[schemars(rename = "From")]
 pub enum FieldSource {
-    /// A document in the cluster's own folder.
+    /// A document in the cluster's own directory.
     Own,
-    /// A document of a base.
+    /// A document in a base directory of an overlay.
     Base,
-    /// A patch.
+    /// A patch of an overlay.
     Patch,
     /// The value of a variable, set by an overlay.
     Variable,
     /// The default of a variable.
     Default,
-    /// A text that contains variables.
+    /// A string that contains variables.
     Text,
 }
 
@@ -98,15 +99,16 @@ pub fn render_manifests(files: &[SourceFile]) -> RenderedManifests {
     let documents = parse_files(&files, &mut report);
     let mut documents = super::assemble_documents(&files, documents, &mut report);
     for (file, document) in &mut documents {
-        root_template_paths(&files, *file, &mut document.root);
+        make_template_paths_root_relative(&files, *file, &mut document.root);
     }
     let documents =
         documents.iter().map(|(file, document)| render_document(&files, &report, *file, document)).collect();
     RenderedManifests { documents, diagnostics: report.finish().0 }
 }
 
-/// A printed document is in no directory, so this makes the paths of templates relative to the root of the manifests.
-fn root_template_paths(files: &[&SourceFile], file: usize, root: &mut YamlNode) {
+/// Rewrites template paths to be relative to the root of the manifests. A rendered document is in no file, so paths
+/// relative to its manifest would be meaningless.
+fn make_template_paths_root_relative(files: &[&SourceFile], file: usize, root: &mut YamlNode) {
     let Some(YamlValue::Map(entries)) = root.get_path_mut(&["spec", "files"]).map(|files_node| &mut files_node.value)
     else {
         return;
@@ -143,8 +145,8 @@ struct YamlWriter<'a, 'r> {
 }
 
 impl YamlWriter<'_, '_> {
-    /// `first_prefix` replaces the indentation of the first key. The recursion is limited by the largest depth of a
-    /// tree.
+    /// Writes a map in block style. `first_prefix`, such as a list dash, replaces the indentation of the first key. The
+    /// parser's nesting limit bounds the recursion.
     fn write_map(&mut self, node: &YamlNode, depth: usize, first_prefix: &str, path: &str) {
         for (index, entry) in node.entries().iter().enumerate() {
             let indent = "  ".repeat(depth);
@@ -173,14 +175,14 @@ impl YamlWriter<'_, '_> {
             let dash = format!("{}- ", "  ".repeat(depth));
             match &item.value {
                 YamlValue::Map(fields) if !fields.is_empty() => self.write_map(item, depth + 1, &dash, &path),
-                // A list inside a list that `is_inline` does not accept. It is written in brackets all the same.
+                // Everything else goes on one line. That includes a nested list, even if `is_inline` would reject it.
                 YamlValue::Map(_) | YamlValue::List(_) | YamlValue::Scalar(_) => self.write_line(dash, item, &path),
             }
         }
     }
 
-    /// Whether a list of single values fits in brackets on one line. It does not if its items come from different
-    /// places.
+    /// Whether to write a list on one line, in brackets. All its items must be scalars from the same file, variable or
+    /// patch, because each line shows only one origin.
     fn is_inline(&self, list: &YamlNode) -> bool {
         fn provenances(node: &YamlNode) -> Vec<(u32, u32)> {
             match &node.value {
@@ -192,7 +194,7 @@ impl YamlWriter<'_, '_> {
     }
 
     fn write_line(&mut self, prefix: String, node: &YamlNode, path: &str) {
-        // If one item of the list comes from elsewhere, all do (see `is_inline`).
+        // All items of an inline list have the same origin (see `is_inline`), so the first item stands for all.
         let item_span = match &node.value {
             YamlValue::List(_) => first_scalar(node).map(|item| item.span).filter(|span| span.provenance_id > 0),
             YamlValue::Map(_) | YamlValue::Scalar(_) => None,
@@ -272,7 +274,7 @@ fn format_key(entry: &YamlEntry) -> String {
     format_scalar(&YamlScalar { is_plain: false, ..entry.key.clone() })
 }
 
-/// Writes a single value, with quotes if YAML could read it as another type.
+/// Writes a scalar, with quotes if YAML could read it as another type.
 fn format_scalar(value: &YamlScalar) -> String {
     let content = &value.text;
     if value.resolve() != ResolvedScalar::Str {

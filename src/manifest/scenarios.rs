@@ -1,7 +1,8 @@
 //! Converts Scenario documents to the model.
 //!
 //! Input → output: a [`DocumentTree`] without errors → the scenarios for `hafen simulate --suite`, ordered by file and
-//! place. In each step devices and links come before nodes, as on the command line.
+//! position. Within a step, faults of devices and links are applied before faults of nodes, as with the options of
+//! `hafen simulate`.
 
 use super::SourceFile;
 use super::document::DocumentTree;
@@ -25,8 +26,8 @@ pub(super) fn resolve_scenarios(tree: &DocumentTree, files: &[&SourceFile]) -> V
 
 fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
     let mut faults = Vec::new();
-    faults.extend(ids(&raw.device_up).map(ScenarioFault::DeviceUp));
-    faults.extend(ids(&raw.device_down).map(ScenarioFault::DeviceDown));
+    faults.extend(names_to_ids(&raw.device_up).map(ScenarioFault::DeviceUp));
+    faults.extend(names_to_ids(&raw.device_down).map(ScenarioFault::DeviceDown));
     faults.extend(raw.link_up.iter().flatten().map(|link| ScenarioFault::LinkUp(*link as usize)));
     faults.extend(raw.link_down.iter().flatten().map(|link| ScenarioFault::LinkDown(*link as usize)));
     for (node, attributes) in raw.attributes.iter().flatten() {
@@ -36,8 +37,8 @@ fn step_faults(raw: &RawScenarioStep) -> Vec<ScenarioFault> {
             value: value.0.clone(),
         }));
     }
-    faults.extend(ids(&raw.node_up).map(ScenarioFault::NodeUp));
-    faults.extend(ids(&raw.node_down).map(ScenarioFault::NodeDown));
+    faults.extend(names_to_ids(&raw.node_up).map(ScenarioFault::NodeUp));
+    faults.extend(names_to_ids(&raw.node_down).map(ScenarioFault::NodeDown));
     faults.extend(raw.fail.iter().flatten().map(|failing| {
         ScenarioFault::Fail(FailedOperation {
             resource: ResourceId::new(failing.resource.0.as_str()),
@@ -68,7 +69,7 @@ fn resolve_expectation(raw: &RawExpectation) -> ScenarioExpectation {
 }
 
 /// The names in an optional list, as identifiers.
-fn ids<Id: From<String>>(names: &Option<Vec<RawName>>) -> impl Iterator<Item = Id> {
+fn names_to_ids<Id: From<String>>(names: &Option<Vec<RawName>>) -> impl Iterator<Item = Id> {
     names.iter().flatten().map(|name| name.0.clone().into())
 }
 

@@ -1,8 +1,8 @@
 //! Reads SOPS files: recognises them, and extracts the parts that a node needs to decrypt one value.
 //!
-//! Input → output: one file → [`SopsFile`]: its values in order, who can decrypt it, and its authentication code; or
-//! the fault in the file. Formats: YAML (`.yaml`, `.yml`) and JSON (`.enc.json`, `.sops.json`). Rules: the SOPS file
-//! format, getsops/sops.
+//! Input → output: one file → [`SopsFile`]: its values in order, who can decrypt it, and its MAC; or the error in the
+//! file. Formats: YAML (`.yaml`, `.yml`) and JSON (`.enc.json`, `.sops.json`). Rules: the SOPS file format,
+//! getsops/sops.
 //!
 //! Invariants: sizes and the number of values are limited.
 //!
@@ -15,10 +15,10 @@ use super::yaml::scalar::ResolvedScalar;
 use super::yaml::tree::{SourceSpan, YamlNode, YamlValue};
 use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 
-/// The largest SOPS file. The spec contains the whole file for each value that is used, so that a node can check the
-/// authentication code.
+/// The maximum size of a SOPS file. The spec embeds the whole file for each secret that refers to it, because a node
+/// needs all values to verify the file's MAC.
 pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
-/// The most values in one file. A node decrypts all of them to check the authentication code.
+/// The maximum number of values in one SOPS file. A node decrypts all of them to verify the file's MAC.
 const MAX_VALUES: usize = 1_000;
 /// A file with one of these in its name is expected to be encrypted.
 const FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
@@ -28,7 +28,7 @@ pub(super) const ENCRYPTED_PREFIX: &str = "ENC[AES256_GCM,";
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct SopsFile {
     pub document: SopsDocument,
-    /// The place of each value, in the order of the values.
+    /// The source span of each value, in the order of the values.
     pub spans: Vec<SourceSpan>,
 }
 
@@ -82,7 +82,8 @@ pub(super) fn parse_file(file: &SourceFile) -> Result<SopsFile, SopsError> {
     };
     let mac = scalar_field(sops, "mac").filter(|mac| mac.starts_with(ENCRYPTED_PREFIX)).ok_or(SopsError::NoMac)?;
     let last_modified = scalar_field(sops, "lastmodified").ok_or(SopsError::NoLastModified)?;
-    // Ignore `shamir_threshold`: SOPS also writes it for a single group, which has the whole key.
+    // Keys that are split among `key_groups` are not supported. `shamir_threshold` does not indicate a split, because
+    // SOPS also writes it for a single group.
     if sops.get("key_groups").is_some_and(|groups| !is_empty(groups)) {
         return Err(SopsError::KeyGroups);
     }
@@ -126,7 +127,7 @@ fn parse_root(file: &SourceFile) -> Result<YamlNode, SopsError> {
     }
 }
 
-/// The text of a single value in a map, whatever its type is.
+/// The text of a scalar in a map, whatever its type is.
 fn scalar_field<'a>(map: &'a YamlNode, key: &str) -> Option<&'a str> {
     match &map.get(key)?.value {
         YamlValue::Scalar(scalar) => Some(&scalar.text),
@@ -154,7 +155,8 @@ struct SopsValueCollector {
 }
 
 impl SopsValueCollector {
-    /// The recursion is limited by the largest depth of a tree.
+    /// Collects all scalars in `node`, each with its dotted key. `associated_data` is the key path that SOPS
+    /// authenticates with the value. The parser's nesting limit bounds the recursion.
     fn collect_values(&mut self, key: &str, associated_data: &str, node: &YamlNode) -> Result<(), SopsError> {
         match &node.value {
             YamlValue::Map(entries) => {
@@ -163,7 +165,7 @@ impl SopsValueCollector {
                     self.collect_values(&format!("{key}.{name}"), &format!("{associated_data}{name}:"), &entry.value)?;
                 }
             }
-            // SOPS uses the key of the list for all its items.
+            // SOPS authenticates every list item with the list's key path, without the index.
             YamlValue::List(items) => {
                 for (index, item) in items.iter().enumerate() {
                     self.collect_values(&format!("{key}.{index}"), associated_data, item)?;
@@ -182,8 +184,8 @@ impl SopsValueCollector {
     }
 }
 
-/// A value in the form that SOPS uses for the authentication code (`ToBytes` in sops.go). None: a null value is not
-/// part of the code.
+/// Converts a scalar to the string that SOPS feeds into the file's MAC (`ToBytes` in sops.go). Returns `None` for null,
+/// which the MAC does not cover.
 fn to_sops_text(text: &str, resolved: ResolvedScalar) -> Option<SopsText> {
     Some(match resolved {
         ResolvedScalar::Null => return None,

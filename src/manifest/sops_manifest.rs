@@ -14,7 +14,8 @@ pub(super) fn parse_encrypted_manifest(
     file: &SourceFile,
     report: &mut FindingReport,
 ) -> Vec<YamlDocument> {
-    // The style of a file of values does not matter, so its findings are dropped.
+    // First parse without reporting findings: if this SOPS file holds only secrets and no manifest, its YAML style does
+    // not matter.
     let unchecked_documents = parser::parse_ignoring_errors(file);
     if !unchecked_documents.iter().any(|document| is_manifest(&document.root)) {
         return Vec::new();
@@ -40,7 +41,8 @@ pub(super) fn parse_encrypted_manifest(
     documents
 }
 
-/// SOPS leaves keys readable. A Secret of Kubernetes, which people use as a file of values, has no `spec`.
+/// Whether a document in a SOPS file is a hafen manifest. If `apiVersion` is encrypted, the key `spec` decides, because
+/// SOPS leaves keys readable. That excludes Kubernetes Secrets, which have no `spec`.
 fn is_manifest(root: &YamlNode) -> bool {
     let Some(version) = root.str_at(&["apiVersion"]) else { return false };
     version.starts_with("hafen/") || (version.starts_with(ENCRYPTED_PREFIX) && root.get("spec").is_some())

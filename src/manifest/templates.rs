@@ -8,25 +8,25 @@ use hafen_model::Digest;
 use hafen_model::git::files::{SNIFF_BYTES, begins_like_manifest, is_manifest};
 use std::collections::BTreeSet;
 
-/// Adds the templates that these manifests name, and those that the templates include. `read_file` returns None if a
-/// path is no plain file of the repository, and may stop reading one byte past `MAX_TEMPLATE_BYTES`.
+/// Adds to `files` the templates that the manifests name, and the templates that those include. `read_file` returns
+/// `None` if a path is not a regular file of the repository. It may stop reading one byte past `MAX_TEMPLATE_BYTES`.
 pub fn with_templates<E>(
     mut files: Vec<SourceFile>,
     mut read_file: impl FnMut(&str) -> Result<Option<Vec<u8>>, E>,
 ) -> Result<Vec<SourceFile>, E> {
-    let mut pending = referenced_templates(&files);
+    let mut unread_paths = referenced_templates(&files);
     let mut total_bytes = 0;
-    let mut requested: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
+    let mut requested_paths: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
     while total_bytes <= MAX_TOTAL_TEMPLATE_BYTES
-        && let Some(path) = pending.pop()
+        && let Some(path) = unread_paths.pop()
     {
         if !is_manifest(path.as_bytes())
-            && requested.insert(path.clone())
+            && requested_paths.insert(path.clone())
             && let Some(content) = read_file(&path)?
         {
             total_bytes += content.len();
             let file = SourceFile { path, bytes: content };
-            pending.extend(included_paths(&file.path, &file.text().unwrap_or_default()));
+            unread_paths.extend(included_paths(&file.path, &file.text().unwrap_or_default()));
             files.push(file);
         }
     }
@@ -34,7 +34,7 @@ pub fn with_templates<E>(
 }
 
 fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
-    // Most trees have no templates, and need not be parsed for this.
+    // Most manifests use no templates. This cheap text search avoids parsing them.
     if !files.iter().filter_map(SourceFile::text).any(|text| text.contains("files") || text.contains("VirtualMachine"))
     {
         return Vec::new();
@@ -51,7 +51,8 @@ fn referenced_templates(files: &[SourceFile]) -> Vec<String> {
     paths
 }
 
-/// The files of the repository that one entry of `files` names.
+/// The paths of the template files that one entry of `spec.files` refers to: its `template`, or the includes of its
+/// inline `text`.
 pub(super) fn templates_of_entry(files: &[&SourceFile], file: usize, entry: &YamlNode) -> Vec<String> {
     match template_source(files, file, entry) {
         Some((name, Some(text))) => included_paths(&name, text),
@@ -60,7 +61,8 @@ pub(super) fn templates_of_entry(files: &[&SourceFile], file: usize, entry: &Yam
     }
 }
 
-/// The name of the template of one entry of `files`, and its text if the manifest holds that itself.
+/// The template of one entry of `spec.files`. For a `template` field, returns its resolved path and no text. For an
+/// inline `text`, returns a generated name and the text.
 pub(super) fn template_source<'a>(
     files: &[&SourceFile],
     file: usize,
@@ -68,7 +70,7 @@ pub(super) fn template_source<'a>(
 ) -> Option<(String, Option<&'a str>)> {
     let value = entry.get("template").or(entry.get("text"))?;
     let text = value.as_str()?;
-    // A patch names templates relative to its own file.
+    // The path is relative to the file in which it is written. For a patched field, that is the overlay's file.
     let manifest_path = &files.get(value.span.file_or(file))?.path;
     if entry.get("template").is_some() {
         return Some((resolve_relative_path(manifest_path, text)?, None));
@@ -76,7 +78,8 @@ pub(super) fn template_source<'a>(
     Some((format!("{manifest_path}#{:.16}", Digest::of(text.as_bytes()).to_string()), Some(text)))
 }
 
-/// Whether one of several files is a template. A single file is a manifest whatever its name is.
+/// Whether a file is a template rather than a manifest. If there is only one input file, it is a manifest regardless of
+/// its name.
 pub(super) fn is_template(file: &SourceFile, file_count: usize) -> bool {
     file_count > 1
         && !is_manifest(file.path.as_bytes())

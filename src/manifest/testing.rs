@@ -5,7 +5,8 @@ use super::{SourceFile, SourceTree};
 use hafen_model::git::files::{FileKind, FileSkipReason, SkippedFile, classify_file};
 use std::convert::Infallible;
 
-/// Sorts files like a reader of directories. A file `a.yaml -> b.yaml` stands for a link.
+/// Splits files into read and skipped ones, as reading a real directory would. A path such as `a.yaml -> b.yaml` stands
+/// for a symbolic link.
 pub fn source_tree(files: Vec<SourceFile>) -> SourceTree {
     let mut tree = SourceTree::default();
     for file in files {

@@ -4,13 +4,13 @@
 //! space after `:` and `-`, no space at the ends of lines, no two empty lines in a row, none next to `---`, `---` only
 //! between documents, and one line feed at the end of every line.
 //!
-//! Only space changes, and `---` where it separates nothing. The order of keys, quotes, the text inside `{}` and `[]`,
-//! long lines and all comments stay. A comment that is alone on its line gets the indentation of the line below it, or
-//! of the earlier line with which it is aligned.
+//! Formatting changes only whitespace and removes redundant `---` lines. The order of keys, quotes, the text inside
+//! `{}` and `[]`, long lines and all comments stay. A comment on its own line gets the indentation of the line below
+//! it, or of the earlier line with which it is aligned.
 //!
-//! Invariants: the result reads as the same documents, has the same lines except for space, and does not change if it
-//! is formatted again. All three are checked before the result is returned. If a check fails, the file stays as it is
-//! ([`FormatFileError::WouldChangeContent`]).
+//! Invariants: the result reads as the same documents, has the same lines except for whitespace, and does not change if
+//! it is formatted again. All three are checked before the result is returned. If a check fails, the file stays as it
+//! is ([`FormatFileError::WouldChangeContent`]).
 
 use super::findings::FindingReport;
 use super::yaml::parser::{self, is_document_start};
@@ -18,7 +18,7 @@ use super::yaml::tree::{SourceSpan, YamlDocument, YamlEntry, YamlNode, YamlValue
 use super::{Purpose, SourceFile};
 use hafen_model::{Diagnostic, Severity};
 
-/// Spaces for each level.
+/// The number of spaces per indentation level.
 const INDENT_WIDTH: usize = 2;
 
 /// Why a file cannot be formatted.
@@ -26,11 +26,11 @@ const INDENT_WIDTH: usize = 2;
 pub enum FormatFileError {
     /// The file has errors.
     InvalidFile(Vec<Diagnostic>),
-    /// The file is valid, but formatting it would change more than space.
+    /// The file is valid, but formatting it would change more than whitespace.
     WouldChangeContent,
 }
 
-/// Formats a file.
+/// Returns the canonically formatted text of a manifest file, as `hafen fmt` writes it.
 pub fn format_file(file: &SourceFile) -> Result<String, FormatFileError> {
     if super::sops::is_sops_file(file) {
         // `sops` writes these files in a format of its own, so leave them unchanged.
@@ -64,7 +64,7 @@ fn parse_documents(file: &SourceFile) -> Result<Vec<YamlDocument>, Vec<Diagnosti
     }
 }
 
-/// Whether two trees have the same contents, wherever they are written.
+/// Whether two YAML nodes have the same content, ignoring their source spans.
 fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
     match (&a.value, &b.value) {
         (YamlValue::Scalar(a), YamlValue::Scalar(b)) => a.text == b.text && a.is_plain == b.is_plain,
@@ -79,41 +79,44 @@ fn has_same_content(a: &YamlNode, b: &YamlNode) -> bool {
     }
 }
 
-/// The lines without any space, comments included. Lines with only `---` are left out, because their number is checked
-/// with the documents.
+/// The non-empty lines of a file, comments included, with all whitespace removed. `---` lines are skipped, because the
+/// number of documents is compared separately.
 fn lines_without_space(text: &str) -> impl Iterator<Item = String> {
     text.lines().map(|line| line.replace(char::is_whitespace, "")).filter(|line| !line.is_empty() && line != "---")
 }
 
-/// How a line changes.
+/// How the formatter re-indents one line of the file.
 #[derive(Debug, Clone, Copy, PartialEq)]
-enum LinePlan {
+enum LineLayout {
     /// The line contains no part of a value: it is empty, a comment or a `---`.
     NoValue,
-    /// A key, an item or a value begins on this line. `indent`: the new indentation; `dashes`: the number of dashes;
-    /// `content_column`: the current column of the text after the dashes.
+    /// A key, a list item or a value begins on this line. `indent` is the new indentation, `dashes` is the number of
+    /// leading list dashes, and `content_column` is the current column of the text after the dashes.
     ValueStart { indent: usize, dashes: usize, content_column: usize },
-    /// A later line of a list or map in brackets. It moves by this number of columns.
+    /// A continuation line of a flow collection (`[…]` or `{…}`). It moves by `shift` columns.
     FlowContinuation { shift: isize },
-    /// A later line of a plain or quoted text. It moves by this number of columns.
+    /// A continuation line of a plain or quoted scalar. It moves by `shift` columns.
     TextContinuation { shift: isize },
-    /// A line of a block text (`|` or `>`). It moves by `shift` columns. `old_indent`: the current indentation of the
-    /// text; `parent_indent`: the new indentation of the key or dash that the text belongs to.
+    /// A line of a block scalar (`|` or `>`). It moves by `shift` columns. `old_indent` is the scalar's current
+    /// indentation, and `parent_indent` is the new indentation of its key or list dash.
     BlockScalar { shift: isize, old_indent: usize, parent_indent: usize },
 }
 
 struct YamlFormatter {
     lines: Vec<Vec<char>>,
-    plans: Vec<LinePlan>,
-    /// For each line, the ranges of columns that are replaced by `: `.
+    line_layouts: Vec<LineLayout>,
+    /// For each line, the column ranges between a key and its value. Each range is rewritten as `: `.
     colon_ranges: Vec<Vec<(usize, usize)>>,
 }
 
 fn format_text(text: &str, documents: &[YamlDocument]) -> String {
     let lines: Vec<Vec<char>> = text.lines().map(|line| line.chars().collect()).collect();
-    let count = lines.len();
-    let mut formatter =
-        YamlFormatter { lines, plans: vec![LinePlan::NoValue; count], colon_ranges: vec![Vec::new(); count] };
+    let line_count = lines.len();
+    let mut formatter = YamlFormatter {
+        lines,
+        line_layouts: vec![LineLayout::NoValue; line_count],
+        colon_ranges: vec![Vec::new(); line_count],
+    };
     for document in documents {
         let root = &document.root;
         match &root.value {
@@ -152,8 +155,8 @@ fn without_comment(line: &[char]) -> &[char] {
     &line[..comment_start.unwrap_or(line.len())]
 }
 
-/// Whether this column has the dash of the list item that begins after `line`. Between the two there may be anchors,
-/// tags, and the `|` or `>` of a block text.
+/// Whether the character at `column` is the dash of a list item. `line` is the text before the item's value. Only
+/// anchors, tags and block scalar indicators (`|`, `>`) may follow the dash.
 fn is_item_dash(line: &[char], column: usize) -> bool {
     if line[column] != '-' || !begins_word(line, column) {
         return false;
@@ -174,13 +177,13 @@ impl YamlFormatter {
         self.lines.get(line).map_or(&[], Vec::as_slice)
     }
 
-    /// The first column from `from` on that is not a space.
+    /// The column of the first character at or after `from` that is neither a space nor a tab.
     fn skip_spaces(&self, line: usize, from: usize) -> usize {
         let rest = self.line(line).iter().skip(from);
         from + rest.take_while(|c| matches!(c, ' ' | '\t')).count()
     }
 
-    /// The first column after anchors and tags.
+    /// Skips YAML anchors (`&a`) and tags (`!t`) from the column `from` on, and returns the column after them.
     fn skip_properties(&self, line: usize, from: usize) -> usize {
         let mut column = self.skip_spaces(line, from);
         while matches!(self.line(line).get(column), Some('&' | '!')) {
@@ -195,24 +198,24 @@ impl YamlFormatter {
         self.line(line).get(column) == Some(&'*')
     }
 
-    /// Whether a list or map is written in brackets. For the parser, a list without brackets begins where its first
-    /// item begins.
+    /// Whether a node is written in YAML flow style: a scalar, an alias, or a collection in brackets. The parser starts
+    /// a block collection at its first item, so a bracket at that position belongs to the item.
     fn is_flow(&self, node: &YamlNode) -> bool {
         let (line, column) = start_position(node.span);
-        let first = match &node.value {
+        let first_item_position = match &node.value {
             YamlValue::Scalar(_) => return true,
             YamlValue::List(items) => items.first().map(|item| start_position(item.span)),
             YamlValue::Map(entries) => entries.first().map(|entry| start_position(entry.key_span)),
         };
         let column = self.skip_properties(line, column);
         let has_bracket = matches!(self.line(line).get(column), Some('{' | '['));
-        (has_bracket && first != Some((line, column))) || self.is_alias(node)
+        (has_bracket && first_item_position != Some((line, column))) || self.is_alias(node)
     }
 
     fn plan_line_start(&mut self, line: usize, indent: usize) {
         let content_column = self.skip_spaces(line, 0);
-        if let Some(plan @ LinePlan::NoValue) = self.plans.get_mut(line) {
-            *plan = LinePlan::ValueStart { indent, dashes: 0, content_column };
+        if let Some(layout @ LineLayout::NoValue) = self.line_layouts.get_mut(line) {
+            *layout = LineLayout::ValueStart { indent, dashes: 0, content_column };
         }
     }
 
@@ -239,16 +242,18 @@ impl YamlFormatter {
         for item in items {
             let Some((line, dash_column)) = self.find_dash(item) else { continue };
             let content_column = self.skip_spaces(line, dash_column + 1);
-            match self.plans.get_mut(line) {
-                Some(LinePlan::ValueStart { dashes, content_column: dash_content_column, .. }) => {
+            match self.line_layouts.get_mut(line) {
+                Some(LineLayout::ValueStart { dashes, content_column: dash_content_column, .. }) => {
                     *dashes += 1;
                     *dash_content_column = content_column;
                 }
-                Some(plan @ LinePlan::NoValue) => *plan = LinePlan::ValueStart { indent, dashes: 1, content_column },
+                Some(layout @ LineLayout::NoValue) => {
+                    *layout = LineLayout::ValueStart { indent, dashes: 1, content_column }
+                }
                 Some(
-                    LinePlan::FlowContinuation { .. }
-                    | LinePlan::TextContinuation { .. }
-                    | LinePlan::BlockScalar { .. },
+                    LineLayout::FlowContinuation { .. }
+                    | LineLayout::TextContinuation { .. }
+                    | LineLayout::BlockScalar { .. },
                 )
                 | None => continue,
             }
@@ -256,15 +261,15 @@ impl YamlFormatter {
         }
     }
 
-    /// The place of an item's dash: before the item on the same line, or on a line above.
+    /// The source span of an item's dash: before the item on the same line, or on a line above.
     fn find_dash(&self, item: &YamlNode) -> Option<(usize, usize)> {
         let (mut line, column) = start_position(item.span);
         let mut end_column = column.min(self.line(line).len());
         loop {
-            let before = &self.line(line)[..end_column];
-            let before = without_comment(before);
-            if !is_blank(before) {
-                let dash_column = (0..before.len()).rev().find(|column| is_item_dash(before, *column))?;
+            let line_prefix = &self.line(line)[..end_column];
+            let line_prefix = without_comment(line_prefix);
+            if !is_blank(line_prefix) {
+                let dash_column = (0..line_prefix.len()).rev().find(|column| is_item_dash(line_prefix, *column))?;
                 return Some((line, dash_column));
             }
             line = line.checked_sub(1)?;
@@ -272,8 +277,8 @@ impl YamlFormatter {
         }
     }
 
-    /// Plans the lines of the value after a key or a dash. `parent_column`: the current column of that key or dash;
-    /// `indent`: its new column.
+    /// Decides how to re-indent the lines of the value after a key or a list dash. `parent_column` is the current
+    /// column of that key or dash, and `indent` is its new column.
     fn plan_value(&mut self, node: &YamlNode, line: usize, from: usize, parent_column: usize, indent: usize) {
         let column = self.skip_properties(line, from);
         if matches!(self.line(line).get(column), Some('|' | '>')) {
@@ -297,25 +302,27 @@ impl YamlFormatter {
         }
     }
 
-    /// Plans the later lines of a text, or of a list or map in brackets.
+    /// Decides how to re-indent the continuation lines of a multi-line scalar or flow collection.
     fn plan_continuation(&mut self, node: &YamlNode, first_line: usize) {
         let span = node.span;
         let last_line = if span.end_column <= 1 { span.end_line.saturating_sub(1) } else { span.end_line } as usize;
-        let Some(LinePlan::ValueStart { indent, dashes, content_column }) = self.plans.get(first_line).copied() else {
+        let Some(LineLayout::ValueStart { indent, dashes, content_column }) =
+            self.line_layouts.get(first_line).copied()
+        else {
             return;
         };
         let shift = (indent + dashes * INDENT_WIDTH) as isize - content_column as isize;
-        let plan = match &node.value {
+        let layout = match &node.value {
             _ if self.is_alias(node) => return,
-            YamlValue::Scalar(_) => LinePlan::TextContinuation { shift },
-            YamlValue::List(_) | YamlValue::Map(_) => LinePlan::FlowContinuation { shift },
+            YamlValue::Scalar(_) => LineLayout::TextContinuation { shift },
+            YamlValue::List(_) | YamlValue::Map(_) => LineLayout::FlowContinuation { shift },
         };
-        for line in first_line + 1..last_line.min(self.plans.len()) {
-            self.plans[line] = plan;
+        for line in first_line + 1..last_line.min(self.line_layouts.len()) {
+            self.line_layouts[line] = layout;
         }
     }
 
-    /// Plans the lines of a block text, which begins with `|` or `>` (YAML 1.2.2, section 8.1).
+    /// Decides how to re-indent the lines of a block scalar, which begins with `|` or `>` (YAML 1.2.2, section 8.1).
     fn plan_block_scalar(&mut self, header_line: usize, column: usize, parent_column: usize, indent: usize) {
         let indicators: Vec<char> =
             self.line(header_line)[column + 1..].iter().take_while(|c| !c.is_whitespace()).copied().collect();
@@ -334,7 +341,7 @@ impl YamlFormatter {
         };
 
         if explicit_indent.is_none() && old_indent <= parent_column {
-            // The next line is not indented deeper, so the block text is empty.
+            // The next line is not indented deeper, so the block scalar is empty.
             return;
         }
         let mut lines = Vec::new();
@@ -345,27 +352,27 @@ impl YamlFormatter {
             lines.push(index);
         }
         if !indicators.contains(&'+') {
-            // Blank lines at the end are not part of the text, unless they are longer than its indentation: then the
-            // extra spaces are text.
+            // Trailing blank lines are not part of the block scalar, unless they are longer than its indentation. In
+            // that case the extra spaces are content.
             while lines.last().is_some_and(|line| is_blank(self.line(*line)) && self.line(*line).len() <= old_indent) {
                 lines.pop();
             }
         }
         for line in lines {
-            self.plans[line] = LinePlan::BlockScalar { shift, old_indent, parent_indent: indent };
+            self.line_layouts[line] = LineLayout::BlockScalar { shift, old_indent, parent_indent: indent };
         }
     }
 
     fn render(&self) -> String {
         let mut output: Vec<String> = Vec::new();
-        // The length of the output at the end of the last text. Empty lines before this point can be a part of a text,
-        // so they must stay.
+        // The number of output lines up to the end of the last multi-line scalar. Empty lines before this point may be
+        // part of a scalar, so they must not be removed.
         let mut protected_len = 0;
-        let above = self.nearest_value_lines(0..self.lines.len());
-        let below = self.nearest_value_lines((0..self.lines.len()).rev());
+        let value_line_above = self.nearest_value_lines(0..self.lines.len());
+        let value_line_below = self.nearest_value_lines((0..self.lines.len()).rev());
         for (line_index, line) in self.lines.iter().enumerate() {
-            match self.plans[line_index] {
-                LinePlan::BlockScalar { shift, old_indent, .. } => {
+            match self.line_layouts[line_index] {
+                LineLayout::BlockScalar { shift, old_indent, .. } => {
                     output.push(if is_blank(line) && line.len() <= old_indent {
                         String::new()
                     } else {
@@ -373,7 +380,7 @@ impl YamlFormatter {
                     });
                     protected_len = output.len();
                 }
-                LinePlan::TextContinuation { shift } => {
+                LineLayout::TextContinuation { shift } => {
                     output.push(if is_blank(line) { String::new() } else { shift_line(line, shift) });
                     protected_len = output.len();
                 }
@@ -383,19 +390,23 @@ impl YamlFormatter {
                         output.push(String::new());
                     }
                 }
-                LinePlan::FlowContinuation { shift } => output.push(shift_line(line, shift).trim_end().to_owned()),
-                LinePlan::ValueStart { indent, dashes, content_column } => {
+                LineLayout::FlowContinuation { shift } => output.push(shift_line(line, shift).trim_end().to_owned()),
+                LineLayout::ValueStart { indent, dashes, content_column } => {
                     let rest = self.normalize_colons(line_index, content_column);
                     let text = format!("{}{}{rest}", " ".repeat(indent), "- ".repeat(dashes));
                     output.push(text.trim_end().to_owned());
                 }
-                LinePlan::NoValue => {
+                LineLayout::NoValue => {
                     let text: String = line.iter().collect();
                     let text = text.trim_end();
                     if text.trim_start().starts_with('#') {
                         output.push(format!(
                             "{}{}",
-                            " ".repeat(self.comment_indent(line_index, above[line_index], below[line_index])),
+                            " ".repeat(self.comment_indent(
+                                line_index,
+                                value_line_above[line_index],
+                                value_line_below[line_index]
+                            )),
                             text.trim_start()
                         ));
                     } else if is_document_start(text) {
@@ -432,58 +443,64 @@ impl YamlFormatter {
         text
     }
 
-    /// For each line, the nearest line before it in this order that contains a part of a value and is in the same
-    /// document.
+    /// For each line, finds the nearest line of the same document that holds part of a value. An ascending `order`
+    /// finds the nearest such line above, and a descending `order` the nearest below.
     fn nearest_value_lines(&self, order: impl Iterator<Item = usize>) -> Vec<Option<usize>> {
-        let mut nearest = vec![None; self.lines.len()];
+        let mut nearest_lines = vec![None; self.lines.len()];
         let mut last_value_line = None;
         for line in order {
-            nearest[line] = last_value_line;
-            if self.plans[line] != LinePlan::NoValue {
+            nearest_lines[line] = last_value_line;
+            if self.line_layouts[line] != LineLayout::NoValue {
                 last_value_line = Some(line);
             } else if self.is_document_boundary(line) {
                 last_value_line = None;
             }
         }
-        nearest
+        nearest_lines
     }
 
     fn is_document_boundary(&self, line: usize) -> bool {
-        self.plans[line] == LinePlan::NoValue && is_document_start(&self.lines[line].iter().collect::<String>())
+        self.line_layouts[line] == LineLayout::NoValue
+            && is_document_start(&self.lines[line].iter().collect::<String>())
     }
 
     /// The current and the new indentation of a line on which a key, an item or a value begins.
     fn old_and_new_indent(&self, line: usize) -> Option<(usize, usize)> {
-        let LinePlan::ValueStart { indent, .. } = self.plans[line] else { return None };
+        let LineLayout::ValueStart { indent, .. } = self.line_layouts[line] else { return None };
         Some((leading_whitespace(&self.lines[line]), indent))
     }
 
     /// The new indentation of a comment that is alone on its line. `above` and `below` are the nearest lines that
     /// contain a part of a value.
-    fn comment_indent(&self, line_index: usize, above: Option<usize>, below: Option<usize>) -> usize {
+    fn comment_indent(
+        &self,
+        line_index: usize,
+        value_line_above: Option<usize>,
+        value_line_below: Option<usize>,
+    ) -> usize {
         /// How many lines to search upwards for a line with which the comment is aligned. The limit also bounds the
         /// time for hostile files.
         const MAX_LOOKBACK_LINES: usize = 10_000;
         let column = leading_whitespace(&self.lines[line_index]);
-        let line_below = below.and_then(|line| self.old_and_new_indent(line));
+        let line_below = value_line_below.and_then(|line| self.old_and_new_indent(line));
         if let Some((old_indent, indent)) = line_below
             && old_indent == column
         {
             return indent;
         }
-        let max_indent = match above.map(|line| self.plans[line]) {
-            // With a deeper indentation the comment would become a line of the text.
-            Some(LinePlan::BlockScalar { parent_indent, .. }) => parent_indent,
+        let max_indent = match value_line_above.map(|line| self.line_layouts[line]) {
+            // If the comment were indented deeper, it would become part of the block scalar above it.
+            Some(LineLayout::BlockScalar { parent_indent, .. }) => parent_indent,
             Some(
-                LinePlan::NoValue
-                | LinePlan::ValueStart { .. }
-                | LinePlan::FlowContinuation { .. }
-                | LinePlan::TextContinuation { .. },
+                LineLayout::NoValue
+                | LineLayout::ValueStart { .. }
+                | LineLayout::FlowContinuation { .. }
+                | LineLayout::TextContinuation { .. },
             )
             | None => usize::MAX,
         };
 
-        let lines = above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
+        let lines = value_line_above.map_or(0..0, |line| line.saturating_sub(MAX_LOOKBACK_LINES)..line + 1);
         let enclosing_line = lines
             .rev()
             .take_while(|line| !self.is_document_boundary(*line))

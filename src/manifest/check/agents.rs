@@ -1,7 +1,7 @@
-//! Checks that the agents exist, and that time-outs are long enough for them.
+//! Checks that the agents exist, and that timeouts are long enough for them.
 //!
-//! Input → output: a [`DocumentTree`] and what is known about agents on the machine that checks → findings. An agent is
-//! not judged if neither this machine nor the snapshot (`bundled`) has agents of its provider: unknown is not wrong.
+//! Input → output: a [`DocumentTree`] and the agent metadata of the machine that runs the check → findings. An agent is
+//! not checked if its provider has no agents on this machine or in the built-in snapshot (`AgentCatalogue::bundled`).
 //! Parameters are checked in `params`.
 
 use super::fencing;
@@ -17,20 +17,21 @@ use hafen_model::{AgentCatalogue, AgentMetadata, AgentRef, OpName, OperationSett
 use std::collections::BTreeMap;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &AgentCatalogue, report: &mut FindingReport) {
-    let mut lookup = AgentLookup { catalogue, families: agents_by_family(catalogue), suggestions: BTreeMap::new() };
+    let mut agent_lookup =
+        AgentLookup { catalogue, agents_of_family: agents_by_family(catalogue), suggestions: BTreeMap::new() };
     for (doc, resource) in tree.resources() {
         if resource.agent.parse::<AgentRef>().is_ok_and(|agent| !agent.is_runnable()) {
-            report_foreign_agent(doc, &resource.agent, report);
+            report_unsupported_agent(doc, &resource.agent, report);
         }
         if let Some((reason, alternative)) = known_agents::pacemaker_dependency(&resource.agent) {
             let message = format!("`{}` works only with Pacemaker: it {reason}", resource.agent);
             report.add(Code::NeedsPacemaker, doc.file, doc.span(&["agent"]), message, Some(alternative.into()));
         }
-        lookup.check_installed(doc, &resource.agent, report);
+        agent_lookup.check_installed(doc, &resource.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&resource.agent) {
             check_resource_params(doc, resource, metadata, catalogue, report);
             let settings = SettingsChain::for_resource(tree, topology, &doc.name, resource);
-            let is_migratable = settings.first_set(|level| level.migratable).unwrap_or(false);
+            let is_migratable = settings.first_configured(|inherited| inherited.migratable).unwrap_or(false);
             let operations = operations_in_use(topology.is_promotable(&doc.name), is_migratable);
             check_timeouts(doc, resource, &settings, &operations, metadata, report);
             if is_migratable {
@@ -43,9 +44,9 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
     check_unique_params(tree, catalogue, report);
     for (doc, device) in tree.devices() {
         if device.agent.starts_with(hafen_model::FencingDevice::STONITH_PREFIX) {
-            report_foreign_agent(doc, &device.agent, report);
+            report_unsupported_agent(doc, &device.agent, report);
         }
-        lookup.check_installed(doc, &device.agent, report);
+        agent_lookup.check_installed(doc, &device.agent, report);
         if let Some(metadata) = catalogue.metadata.get(&device.agent) {
             check_device_params(doc, device, metadata, catalogue, report);
             if !catalogue.bundled.contains_key(&device.agent) {
@@ -55,7 +56,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, catalogue: &Agent
     }
 }
 
-fn report_foreign_agent(doc: &Doc, agent: &str, report: &mut FindingReport) {
+fn report_unsupported_agent(doc: &Doc, agent: &str, report: &mut FindingReport) {
     let message = format!("`{agent}` is planned for, but not run");
     let help = "write an `ocf:` or `systemd:` agent, or a fence agent".to_owned();
     report.add(Code::ForeignAgent, doc.file, doc.span(&["agent"]), message, Some(help));
@@ -72,26 +73,27 @@ pub fn agent_family(agent: &str) -> Option<&str> {
 
 /// The known agents of each family, without the common prefix.
 fn agents_by_family(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
-    let mut families: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
+    let mut agents_of_family: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for agent in catalogue.installed.iter().chain(catalogue.bundled.keys()) {
         if let Some(family) = agent_family(agent) {
-            families.entry(family).or_default().push(&agent[family.len()..]);
+            agents_of_family.entry(family).or_default().push(&agent[family.len()..]);
         }
     }
-    families
+    agents_of_family
 }
 
 struct AgentLookup<'a> {
     catalogue: &'a AgentCatalogue,
-    families: BTreeMap<&'a str, Vec<&'a str>>,
-    /// Suggestions by unknown name. Each is computed only once, because that compares the name with all known agents.
+    agents_of_family: BTreeMap<&'a str, Vec<&'a str>>,
+    /// A cache of "did you mean" suggestions, by unknown agent name. Computing one compares the name with all known
+    /// agents.
     suggestions: BTreeMap<String, Option<String>>,
 }
 
 impl AgentLookup<'_> {
     fn check_installed(&mut self, doc: &Doc, agent: &str, report: &mut FindingReport) {
         let Some(family) = agent_family(agent) else { return };
-        let Some(family_agents) = self.families.get(family) else { return };
+        let Some(family_agents) = self.agents_of_family.get(family) else { return };
         let catalogue = self.catalogue;
         if catalogue.installed.contains(agent)
             || catalogue.metadata.contains_key(agent)
@@ -111,8 +113,8 @@ impl AgentLookup<'_> {
             catalogue.bundled.iter().find(|(other, _)| other.starts_with(family)).map(|(_, package)| package)
         };
         let (code, message) = match missing_package {
-            // The snapshot has one version of the package, and other versions can have more agents. So this is a
-            // warning, unless the name looks like a typing mistake.
+            // The built-in agent snapshot covers one version of the package, and other versions may have more agents.
+            // So this is only a warning, unless the name looks like a typo.
             Some(package) if suggestion.is_none() => {
                 (Code::UnpackagedAgent, format!("`{agent}` is not among the agents of {package}"))
             }
@@ -140,7 +142,7 @@ fn operations_in_use(is_promotable: bool, is_migratable: bool) -> Vec<(OpName, &
     operations
 }
 
-/// Reports time-outs, written or default, that are shorter than the agent's metadata suggests.
+/// Reports timeouts, written or default, that are shorter than the agent's metadata suggests.
 fn check_timeouts(
     doc: &Doc,
     resource: &RawResource,
@@ -153,17 +155,17 @@ fn check_timeouts(
     for &(name, action) in operations {
         let name_text = name.to_string();
         let Some(suggested) = metadata.actions.get(action).and_then(|action| action.timeout) else { continue };
-        let configured = settings.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);
-        match configured {
+        let configured_timeout = settings.operation(name).and_then(|operation| operation.timeout).map(|time| time.0);
+        match configured_timeout {
             None if suggested > OperationSettings::DEFAULT_TIMEOUT => {
                 suggested_timeouts.push(format!("{name}: {{ timeout: {} }}", duration::format(suggested)));
             }
-            Some(configured) if configured < suggested => {
+            Some(configured_timeout) if configured_timeout < suggested => {
                 let suggested = duration::format(suggested);
                 let message = format!(
                     "`{}` suggests {suggested} for `{name}`, not {}",
                     resource.agent,
-                    duration::format(configured)
+                    duration::format(configured_timeout)
                 );
                 let help = match name {
                     OpName::Stop => format!("write `timeout: {suggested}`; a stop that takes too long fences its node"),
@@ -196,20 +198,20 @@ fn check_migration(doc: &Doc, agent: &str, metadata: &AgentMetadata, report: &mu
 
 /// Warns if two resources have the same value for a parameter that the agent declares unique.
 fn check_unique_params(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
-    let mut first_use: BTreeMap<(&str, &str, &str), &Doc> = BTreeMap::new();
+    let mut first_doc_by_value: BTreeMap<(&str, &str, &str), &Doc> = BTreeMap::new();
     for (doc, resource) in tree.resources() {
         let Some(metadata) = catalogue.metadata.get(&resource.agent) else { continue };
         for (key, value) in resource.params.iter().flatten() {
             if !metadata.parameters.get(key).is_some_and(|meta| meta.unique) {
                 continue;
             }
-            match first_use.get(&(resource.agent.as_str(), key.as_str(), value.0.as_str())) {
+            match first_doc_by_value.get(&(resource.agent.as_str(), key.as_str(), value.0.as_str())) {
                 Some(other) => {
                     let message = format!("`{}` already has `{key}: {}`, which must be unique", other.name, value.0);
                     report.add(Code::DuplicateUniqueParam, doc.file, doc.span(&["params", key]), message, None);
                 }
                 None => {
-                    first_use.insert((&resource.agent, key, &value.0), doc);
+                    first_doc_by_value.insert((&resource.agent, key, &value.0), doc);
                 }
             }
         }

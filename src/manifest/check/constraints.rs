@@ -58,7 +58,8 @@ fn check_orders(tree: &DocumentTree, topology: &ResourceTopology, report: &mut F
     }
 }
 
-/// A constraint needs either its ends or at least one set, but not both.
+/// Checks that a constraint names either its two resources (such as `first` and `then`) or a non-empty list `sets`, but
+/// not both.
 fn check_ends_or_sets(
     doc: &Doc,
     has_end: [bool; 2],
@@ -68,9 +69,9 @@ fn check_ends_or_sets(
 ) {
     match set_count {
         None => {
-            let Some(missing) = has_end.iter().position(|is_set| !is_set) else { return };
+            let Some(missing_index) = has_end.iter().position(|is_set| !is_set) else { return };
             let help = format!("write `{}` and `{}`, or `sets`", end_names[0], end_names[1]);
-            let message = format!("`{}` is missing in `spec`", end_names[missing]);
+            let message = format!("`{}` is missing in `spec`", end_names[missing_index]);
             report.add(Code::MissingField, doc.file, doc.span(&[]), message, Some(help));
         }
         Some(0) => report.add(Code::EmptyList, doc.file, doc.span(&["sets"]), "no sets are named", None),
@@ -83,7 +84,7 @@ fn check_ends_or_sets(
     }
 }
 
-/// `first` names either one resource, or several with `anyOf`.
+/// Checks that the field `first` of an Order has exactly one of `resource` and a non-empty `anyOf`.
 fn check_any_of(doc: &Doc, order: &RawOrder, report: &mut FindingReport) {
     let Some(first) = &order.first else { return };
     match (&first.resource, &first.any_of) {
@@ -194,61 +195,65 @@ fn check_colocations(tree: &DocumentTree, topology: &ResourceTopology, report: &
     }
 }
 
-/// One end of a colocation: a resource with its role, or the group or clone that always moves as a whole.
+/// One side of a colocation, as a name and a role. The name is that of the resource, or of the group or clone that
+/// contains it.
 type ColocationUnit<'a> = (&'a str, Option<Role>);
 
 fn colocation_unit<'a>(topology: &ResourceTopology<'a>, end: &'a ColocationEnd) -> ColocationUnit<'a> {
-    (topology.outermost(end.resource.as_str()), end.role)
+    (topology.outermost_container(end.resource.as_str()), end.role)
 }
 
-/// Whether a unit runs on one node only. Two resources that each run with a copy of a clone need not share a node.
-fn is_single(topology: &ResourceTopology, (name, _): ColocationUnit) -> bool {
+/// Whether this side of a colocation runs on only one node, that is, whether it is not cloned. Two resources that are
+/// both colocated with the same clone need not share a node.
+fn runs_on_one_node(topology: &ResourceTopology, (name, _): ColocationUnit) -> bool {
     topology.enclosing_clone(name).is_none()
 }
 
 /// Reports a `Forbidden` colocation between resources that `Required` colocations keep together.
 fn check_colocation_conflicts(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let mut all_pairs: Vec<(&Doc, Colocation)> = Vec::new();
+    let mut colocation_pairs_with_doc: Vec<(&Doc, Colocation)> = Vec::new();
     for (doc, raw) in tree.colocations() {
         for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
-            // Ignore colocations by label: several nodes can have the same label.
+            // Skip colocations that have a `nodeLabel`. They do not force two resources onto one node, because several
+            // nodes can have the same label.
             if pair.node_label.is_none() {
-                all_pairs.push((doc, pair));
+                colocation_pairs_with_doc.push((doc, pair));
             }
         }
     }
-    let required: Vec<_> = all_pairs.iter().filter(|(_, pair)| pair.strength == Strength::Required).collect();
+    let required: Vec<_> =
+        colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Required).collect();
     let mut unit_ids: BTreeMap<ColocationUnit, usize> = BTreeMap::new();
-    let mut required_by: BTreeMap<_, &Doc> = BTreeMap::new();
+    let mut requiring_doc_by_pair: BTreeMap<_, &Doc> = BTreeMap::new();
     for (doc, colocation) in &required {
         let left = colocation_unit(topology, &colocation.resource);
         let right = colocation_unit(topology, &colocation.with);
-        required_by.entry((left.min(right), left.max(right))).or_insert(doc);
+        requiring_doc_by_pair.entry((left.min(right), left.max(right))).or_insert(doc);
         for end in [left, right] {
             let next_id = unit_ids.len();
             unit_ids.entry(end).or_insert(next_id);
         }
     }
 
-    let mut colocated = UnionFind::<usize>::new(unit_ids.len());
+    let mut colocated_units = UnionFind::<usize>::new(unit_ids.len());
     for (_, colocation) in &required {
         let left = colocation_unit(topology, &colocation.resource);
         let right = colocation_unit(topology, &colocation.with);
-        if is_single(topology, left) && is_single(topology, right) {
-            colocated.union(unit_ids[&left], unit_ids[&right]);
+        if runs_on_one_node(topology, left) && runs_on_one_node(topology, right) {
+            colocated_units.union(unit_ids[&left], unit_ids[&right]);
         }
     }
-    for (doc, colocation) in all_pairs.iter().filter(|(_, pair)| pair.strength == Strength::Forbidden) {
+    for (doc, colocation) in colocation_pairs_with_doc.iter().filter(|(_, pair)| pair.strength == Strength::Forbidden) {
         let left = colocation_unit(topology, &colocation.resource);
         let right = colocation_unit(topology, &colocation.with);
         let a = &colocation.resource.resource;
         let b = &colocation.with.resource;
-        let message = if let Some(first) = required_by.get(&(left.min(right), left.max(right))) {
+        let message = if let Some(first) = requiring_doc_by_pair.get(&(left.min(right), left.max(right))) {
             let location = report.format_location(first.file, first.name_span());
             format!("`{a}` and `{b}` must be together by the colocation `{}` ({location})", first.name)
-        } else if left == right && is_single(topology, left) && a != b {
+        } else if left == right && runs_on_one_node(topology, left) && a != b {
             format!("`{a}` and `{b}` are together in the group `{}`", left.0)
-        } else if unit_ids.get(&left).zip(unit_ids.get(&right)).is_some_and(|(a, b)| colocated.equiv(*a, *b))
+        } else if unit_ids.get(&left).zip(unit_ids.get(&right)).is_some_and(|(a, b)| colocated_units.equiv(*a, *b))
             && left != right
         {
             format!("`{a}` and `{b}` are kept together by other colocations with `strength: Required`")
@@ -319,13 +324,13 @@ fn check_implicit_strength(
     names: &[RawName],
     report: &mut FindingReport,
 ) {
-    let ([only], None) = (names, location.strength) else { return };
+    let ([only_node], None) = (names, location.strength) else { return };
 
-    if !tree.nodes().any(|(other, node)| other.name != only.0 && node.role().runs_resources()) {
+    if !tree.nodes().any(|(other, node)| other.name != only_node.0 && node.role().runs_resources()) {
         return;
     }
     let resource = &location.resource.0;
-    let node = &only.0;
+    let node = &only_node.0;
     let verb = if location.role == Some(Role::Promoted) { "be promoted" } else { "run" };
     let message = format!("`{resource}` may {verb} only on {node}: without `strength` a Location is `Required`");
     let help =

@@ -1,12 +1,12 @@
-//! Checks that all orders can be kept at the same time.
+//! Checks that the Order constraints form no cycle.
 //!
 //! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → one finding for each cycle, printed as a path.
 //!
 //! A vertex is the beginning or the end of an action of a resource, group or clone. A group begins before its first
-//! member and ends after its last. A clone does the same around the resource that it copies. An Order adds an edge from
-//! the end of the first action to the beginning of the second. If it is symmetric, it also adds an edge from the
-//! opposite of the second to the opposite of the first. petgraph's Kosaraju algorithm is used because it is iterative:
-//! the manifests decide how deep the graph is, and recursion could overflow the stack.
+//! member and ends after its last. A clone does the same around its cloned resource. An Order adds an edge from the end
+//! of the first action to the beginning of the second. If it is symmetric, it also adds an edge from the opposite of
+//! the second to the opposite of the first. petgraph's Kosaraju algorithm is used because it is iterative: the
+//! manifests decide how deep the graph is, and recursion could overflow the stack.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
@@ -51,21 +51,21 @@ impl<'a> OrderVertex<'a> {
     }
 }
 
-/// The source of an edge.
+/// Why an edge is in the ordering graph.
 #[derive(Clone, Copy)]
 enum OrderEdgeSource<'a> {
-    /// A group or a clone, or the rule that an action begins before it ends.
-    Structure,
+    /// The edge follows from the structure of a group or clone, or from the rule that an action begins before it ends.
+    Implied,
     /// An Order, in the written direction.
     Declared(&'a Doc),
-    /// The opposite of a symmetric Order.
+    /// The reverse edge that a symmetric Order implies: "start A, then start B" implies "stop B, then stop A".
     Mirrored(&'a Doc),
 }
 
 impl<'a> OrderEdgeSource<'a> {
     fn doc(self) -> Option<&'a Doc> {
         match self {
-            Self::Structure => None,
+            Self::Implied => None,
             Self::Declared(doc) | Self::Mirrored(doc) => Some(doc),
         }
     }
@@ -89,7 +89,7 @@ impl<'a> OrderGraphBuilder<'a> {
         if vertex.boundary == ActionBoundary::End {
             // An action begins before it ends.
             let begin = self.vertex_index(OrderVertex::begin(vertex.name, vertex.action));
-            self.graph.add_edge(begin, index, OrderEdgeSource::Structure);
+            self.graph.add_edge(begin, index, OrderEdgeSource::Implied);
         }
         index
     }
@@ -101,8 +101,8 @@ impl<'a> OrderGraphBuilder<'a> {
     }
 
     fn add_containment(&mut self, outer: &'a str, inner: &'a str, action: OrderAction) {
-        self.add_edge(OrderVertex::begin(outer, action), OrderVertex::begin(inner, action), OrderEdgeSource::Structure);
-        self.add_edge(OrderVertex::end(inner, action), OrderVertex::end(outer, action), OrderEdgeSource::Structure);
+        self.add_edge(OrderVertex::begin(outer, action), OrderVertex::begin(inner, action), OrderEdgeSource::Implied);
+        self.add_edge(OrderVertex::end(inner, action), OrderVertex::end(outer, action), OrderEdgeSource::Implied);
     }
 
     fn add_groups_and_clones(&mut self, topology: &ResourceTopology<'a>) {
@@ -119,7 +119,7 @@ impl<'a> OrderGraphBuilder<'a> {
                     self.add_edge(
                         OrderVertex::end(before, action),
                         OrderVertex::begin(after, action),
-                        OrderEdgeSource::Structure,
+                        OrderEdgeSource::Implied,
                     );
                 }
             }
@@ -134,7 +134,7 @@ impl<'a> OrderGraphBuilder<'a> {
                 self.add_edge(
                     OrderVertex::end(name, before),
                     OrderVertex::begin(name, after),
-                    OrderEdgeSource::Structure,
+                    OrderEdgeSource::Implied,
                 );
             }
         }
@@ -159,7 +159,7 @@ fn report_cycles(
         let first = order.first.resource.as_str();
         let then = order.then.resource.as_str();
         let is_self_reference = first == then || topology.contains(first, then) || topology.contains(then, first);
-        // With alternatives, no single one of them must be waited for, so the order causes no cycle.
+        // An Order with `anyOf` waits for no particular resource, so it cannot cause a cycle.
         if is_self_reference || !order.alternatives.is_empty() || !strengths.contains(&order.strength) {
             continue;
         }
@@ -175,13 +175,14 @@ fn report_cycles(
     let graph = &builder.graph;
     let components = kosaraju_scc(graph);
     let mut component_of = vec![0; graph.node_count()];
-    for (number, component) in components.iter().enumerate() {
+    for (component_index, component) in components.iter().enumerate() {
         for vertex in component {
-            component_of[vertex.index()] = number;
+            component_of[vertex.index()] = component_index;
         }
     }
-    // Report a set of documents only once: a cycle of starts is also a cycle of stops.
-    let mut reported = BTreeSet::new();
+    // Report each combination of Order documents only once: with symmetric Orders, a cycle of starts is also a cycle of
+    // stops.
+    let mut reported_cycles = BTreeSet::new();
     let mut starting_edges: BTreeMap<usize, _> = BTreeMap::new();
     for edge in graph.edge_references().filter(|edge| edge.weight().doc().is_some()) {
         let component = component_of[edge.source().index()];
@@ -189,23 +190,23 @@ fn report_cycles(
             starting_edges.entry(component).or_insert(edge);
         }
     }
-    // Orders in the written direction first, because people think of starting, not of stopping.
+    // Report declared edges before mirrored ones, because users think of the start order rather than the stop order.
     let mut starting_edges: Vec<_> = starting_edges.into_values().collect();
     starting_edges.sort_by_key(|edge| matches!(edge.weight(), OrderEdgeSource::Mirrored(_)));
     for edge in starting_edges {
         let Some(doc) = edge.weight().doc() else { continue };
         let (path, mut docs) = shortest_path(graph, edge.target(), edge.source(), &component_of);
         docs.insert((doc.file, doc.name.as_str()));
-        if reported.insert(docs.clone()) {
+        if reported_cycles.insert(docs.clone()) {
             report_cycle(doc, tree, &path, &docs, code, report);
         }
     }
-    !reported.is_empty()
+    !reported_cycles.is_empty()
 }
 
 type OrderDocuments<'a> = BTreeSet<(usize, &'a str)>;
 
-/// The shortest path between two vertices of the same component, and the Orders along it.
+/// The shortest path between two vertices of the same strongly connected component, and the Orders along it.
 fn shortest_path<'a>(
     graph: &DiGraph<OrderVertex<'a>, OrderEdgeSource<'a>>,
     from: NodeIndex,
@@ -248,12 +249,12 @@ fn report_cycle(
     code: Code,
     report: &mut FindingReport,
 ) {
-    /// The most steps of a path in a message. Longer paths are cut in the middle.
+    /// The maximum number of steps of a cycle that a message lists. Longer cycles are shortened in the middle.
     const MAX_STEPS: usize = 12;
     let mut steps: Vec<String> = path.iter().map(|vertex| format!("{:?} `{}`", vertex.action, vertex.name)).collect();
     steps.dedup();
-    if let [only] = steps.as_slice() {
-        steps = vec![only.clone(), only.clone()];
+    if let [only_step] = steps.as_slice() {
+        steps = vec![only_step.clone(), only_step.clone()];
     } else if steps.first() != steps.last() {
         steps.extend(steps.first().cloned());
     }

@@ -15,7 +15,7 @@ pub struct NodeEligibility<'a> {
     /// The nodes that can run resources.
     pub nodes: Vec<(&'a Doc, &'a RawNode)>,
     locations: BTreeMap<&'a str, Vec<&'a RawLocation>>,
-    symmetric: bool,
+    is_symmetric_cluster: bool,
 }
 
 impl<'a> NodeEligibility<'a> {
@@ -25,27 +25,28 @@ impl<'a> NodeEligibility<'a> {
             locations.entry(&location.resource.0).or_default().push(location);
         }
         let nodes = tree.nodes().filter(|(_, node)| node.role().runs_resources()).collect();
-        Self { nodes, locations, symmetric: tree.is_symmetric() }
+        Self { nodes, locations, is_symmetric_cluster: tree.is_symmetric() }
     }
 
     /// The nodes that may run this resource, as positions in `nodes`.
     pub fn eligible_nodes(&self, topology: &ResourceTopology, resource: &str) -> Vec<usize> {
         let mut locations: Vec<&RawLocation> = Vec::new();
         for name in topology.self_and_containers(resource) {
-            // A constraint for one role does not forbid the node for other roles.
+            // Skip Locations that have a `role`: they do not forbid the node for the resource's other roles.
             locations.extend(self.locations.get(name).into_iter().flatten().filter(|location| location.role.is_none()));
         }
         (0..self.nodes.len()).filter(|index| self.is_eligible(self.nodes[*index].0, &locations)).collect()
     }
 
     fn is_eligible(&self, node: &Doc, locations: &[&RawLocation]) -> bool {
-        let mut is_allowed = self.symmetric;
+        let mut is_allowed = self.is_symmetric_cluster;
         for location in locations {
-            // The result of a rule can change. So assume that it allows the node, and that it does not forbid it.
-            let selects = selects_node(&location.nodes, node);
+            // A Location's `rule` is evaluated at run time, so its result is unknown here. Assume the result that lets
+            // the resource run on the node.
+            let is_selected = selects_node(&location.nodes, node);
             if location.strength() != Strength::Forbidden {
-                is_allowed |= selects != Some(false);
-            } else if selects == Some(true) {
+                is_allowed |= is_selected != Some(false);
+            } else if is_selected == Some(true) {
                 return false;
             }
         }
@@ -53,7 +54,8 @@ impl<'a> NodeEligibility<'a> {
     }
 }
 
-/// Whether a Location selects a node. None: a rule decides that, and its result can change.
+/// Whether the `nodes` of a Location select this node. Returns `None` if they are given by a `rule`, which is evaluated
+/// only at run time.
 pub fn selects_node(selector: &RawSelector, node: &Doc) -> Option<bool> {
     match selector {
         RawSelector::Names(names) => Some(names.iter().any(|name| name.0 == node.name)),

@@ -1,4 +1,4 @@
-//! Checks whole sets of files: renders them, and compares them with each other and with the rest of the spec.
+//! Checks whole file sets: renders them, and compares them with each other and with the rest of the spec.
 
 use crate::SourceFile;
 use crate::document::Doc;
@@ -11,7 +11,7 @@ use hafen_model::{FileSet, FileSetId, FileSets, OnChange, ResourceId, Role, Spec
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// Returns the finished sets.
+/// Renders and checks all file sets. Returns them with their digests and `below_mount` flags filled in.
 pub fn check(
     CollectedFileSets { mut file_sets, docs }: CollectedFileSets<'_>,
     spec: &Spec,
@@ -45,13 +45,14 @@ struct FileSetChecker<'a, 'r> {
 }
 
 impl<'a> FileSetChecker<'a, '_> {
-    /// The document that has this path, or the first of the set.
+    /// The document that declares the file at `path`. Falls back to the first document of the file set.
     fn doc_for_path(&self, id: &FileSetId, path: &str) -> &'a Doc {
         let docs = &self.docs[id];
         docs.iter().rfind(|doc| doc.root.get_path(&["spec", "files", path]).is_some()).unwrap_or(&docs[0])
     }
 
-    /// Adds a finding at a path of a set. With an empty path it points at the name of the owner.
+    /// Adds a finding that points at one file of a file set. With an empty path, it points at the name of the file
+    /// set's first document.
     fn add(&mut self, code: Code, (id, path): (&FileSetId, &str), message: String, help: &str) {
         let doc = self.doc_for_path(id, path);
         self.report.add(code, doc.file, doc.key_span(&["files", path]), message, Some(help.to_owned()));
@@ -69,8 +70,8 @@ impl<'a> FileSetChecker<'a, '_> {
         self.report.add(Code::BadTemplate, doc.file, span, message, error.help);
     }
 
-    /// The place of an error in a template that is written as a block of YAML. There the lines of the template follow
-    /// its key one by one.
+    /// The manifest span of an error in an inline template. This works only for a YAML block scalar, where the
+    /// template's lines directly follow the `text` key.
     fn span_in_block_scalar(&self, doc: &Doc, key_span: SourceSpan, error: &TemplateError) -> Option<SourceSpan> {
         let template = doc.root.str_at(&["spec", "files", &error.path, "text"])?;
         let template_line = template.lines().nth(error.line as usize - 1)?;
@@ -81,14 +82,20 @@ impl<'a> FileSetChecker<'a, '_> {
     }
 
     fn check_path_conflicts(&mut self, file_sets: &FileSets) {
-        let mut owners: BTreeMap<&Path, Vec<(&FileSetId, &FileSet)>> = BTreeMap::new();
-        let mut paths: Vec<_> =
-            file_sets.sets.iter().flat_map(|(id, set)| set.files().map(move |(path, _)| (path, id, set))).collect();
+        let mut file_sets_by_path: BTreeMap<&Path, Vec<(&FileSetId, &FileSet)>> = BTreeMap::new();
+        let mut paths: Vec<_> = file_sets
+            .sets
+            .iter()
+            .flat_map(|(id, file_set)| file_set.files().map(move |(path, _)| (path, id, file_set)))
+            .collect();
         paths.sort_by_key(|(path, ..)| *path);
-        for (path, id, set) in paths {
+        for (path, id, file_set) in paths {
             for ancestor in Path::new(path).ancestors() {
-                let Some((other, _)) =
-                    owners.get(ancestor).into_iter().flatten().find(|(_, other)| share_a_node(set, other))
+                let Some((other, _)) = file_sets_by_path
+                    .get(ancestor)
+                    .into_iter()
+                    .flatten()
+                    .find(|(_, other)| share_a_node(file_set, other))
                 else {
                     continue;
                 };
@@ -101,7 +108,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 );
                 break;
             }
-            owners.entry(Path::new(path)).or_default().push((id, set));
+            file_sets_by_path.entry(Path::new(path)).or_default().push((id, file_set));
         }
         for (name, clone) in self.spec.clones_by_resource() {
             if clone.per_node > 1 && clone.globally_unique && file_sets.of_resource(name).is_some() {
@@ -116,14 +123,15 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    /// Marks the files on a file system that the cluster mounts. They can be written only while it is mounted.
+    /// Sets `below_mount` on files that are on a file system mounted by a Filesystem resource. Such files can be
+    /// written only while it is mounted, so this also reports files whose service may start before the mount.
     fn check_mounts(&mut self, file_sets: &mut FileSets) {
         let mounts =
             self.spec.resources.iter().filter(|(_, resource)| resource.agent.to_string() == "ocf:heartbeat:Filesystem");
         let mounts: BTreeMap<&Path, &ResourceId> =
             mounts.filter_map(|(name, resource)| Some((Path::new(resource.params.get("directory")?), name))).collect();
-        for (id, set) in &mut file_sets.sets {
-            for (path, source) in set.parts.iter_mut().flat_map(|part| &mut part.files) {
+        for (id, file_set) in &mut file_sets.sets {
+            for (path, source) in file_set.parts.iter_mut().flat_map(|part| &mut part.files) {
                 let Some(mount) = Path::new(path).ancestors().find_map(|ancestor| mounts.get(ancestor)) else {
                     continue;
                 };
@@ -146,8 +154,8 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    fn check_rendered_files(&mut self, id: &FileSetId, set: &FileSet, analysis: &FileSetAnalysis) {
-        if set.files().count() > MAX_FILES_PER_SET {
+    fn check_rendered_files(&mut self, id: &FileSetId, file_set: &FileSet, analysis: &FileSetAnalysis) {
+        if file_set.files().count() > MAX_FILES_PER_SET {
             self.add(
                 Code::BadTemplate,
                 (id, ""),
@@ -169,7 +177,7 @@ impl<'a> FileSetChecker<'a, '_> {
                 self.add(Code::StartsAtBoot, (id, path), message, "remove its section `[Install]`");
             }
         }
-        if set.on_change == OnChange::Restart
+        if file_set.on_change == OnChange::Restart
             && let Some(other) = analysis.placement_dependencies.first()
         {
             let message = format!("each time `{other}` moves, `{}` is restarted", id.name());
@@ -182,13 +190,14 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    fn check_roles(&mut self, id: &FileSetId, set: &FileSet) {
+    fn check_roles(&mut self, id: &FileSetId, file_set: &FileSet) {
         let Some(name) = id.resource() else { return };
-        if !set.promotable {
+        if !file_set.promotable {
             return;
         }
-        let is_same_in_both_roles = set.eligible_nodes.values().all(|samples| samples.first() == samples.last());
-        if is_same_in_both_roles && set.unit.is_some() && !set.eligible_nodes.is_empty() {
+        let is_same_in_both_roles =
+            file_set.eligible_nodes.values().all(|sample_digests| sample_digests.first() == sample_digests.last());
+        if is_same_in_both_roles && file_set.unit.is_some() && !file_set.eligible_nodes.is_empty() {
             let message = format!("the files of `{name}` are the same in both roles, so a promotion changes nothing");
             self.add(
                 Code::RolesWithoutEffect,
@@ -198,7 +207,7 @@ impl<'a> FileSetChecker<'a, '_> {
             );
         }
         let mut locations = self.spec.locations.values().filter(|location| location.role == Some(Role::Promoted));
-        if set.promote_if.is_some()
+        if file_set.promote_if.is_some()
             && !locations.any(|location| self.spec.primitives_of(&location.resource).contains(&name))
         {
             let message = format!("nothing says which copy of `{name}` is promoted first");
@@ -207,19 +216,20 @@ impl<'a> FileSetChecker<'a, '_> {
         }
     }
 
-    /// Whoever may change a template may change what its document does.
+    /// Reports a signature rule that covers a document but not all its templates. An unsigned change to a template
+    /// could otherwise change what the signed document writes.
     fn check_signature_coverage(&mut self, id: &FileSetId, analysis: &FileSetAnalysis) {
         for rule in &self.spec.cluster.signatures {
-            let covered = rule.path_matcher();
+            let signed_paths = rule.path_matcher();
             for (doc, templates) in self.docs[id].iter().zip(&analysis.templates) {
-                if !covered.matches(self.sources[doc.file].path.as_bytes()) {
+                if !signed_paths.matches(self.sources[doc.file].path.as_bytes()) {
                     continue;
                 }
                 let mut template_files = templates.iter().filter(|path| file_index_of(self.sources, path).is_some());
-                if let Some(uncovered) = template_files.find(|path| !covered.matches(path.as_bytes())) {
+                if let Some(template) = template_files.find(|path| !signed_paths.matches(path.as_bytes())) {
                     let message =
-                        format!("the rule at {} covers this document, but not its template `{uncovered}`", rule.origin);
-                    let help = format!("add `{uncovered}` to the `paths` of that rule");
+                        format!("the rule at {} covers this document, but not its template `{template}`", rule.origin);
+                    let help = format!("add `{template}` to the `paths` of that rule");
                     self.report.add(Code::UnsignedTemplate, doc.file, doc.key_span(&["files"]), message, Some(help));
                 }
             }
@@ -229,15 +239,15 @@ impl<'a> FileSetChecker<'a, '_> {
 
 /// Whether groups and Orders start `then` after `first`.
 fn starts_after(spec: &Spec, then: &ResourceId, first: &ResourceId) -> bool {
-    let mut pending = vec![then];
+    let mut unvisited_resources = vec![then];
     let mut visited = BTreeSet::new();
-    while let Some(later) = pending.pop() {
+    while let Some(later) = unvisited_resources.pop() {
         for earlier in direct_predecessors(spec, later) {
             if earlier == first {
                 return true;
             }
             if visited.insert(earlier) {
-                pending.push(earlier);
+                unvisited_resources.push(earlier);
             }
         }
     }
@@ -262,7 +272,8 @@ fn share_a_node(a: &FileSet, b: &FileSet) -> bool {
     b.eligible_nodes.keys().any(|node| a.eligible_nodes.contains_key(node))
 }
 
-/// The place of an error in a template that begins after so many lines and columns of its file.
+/// The span of a template error within the enclosing file. The offsets are the position at which the template begins in
+/// that file.
 fn error_span(error: &TemplateError, line_offset: u32, column_offset: u32) -> SourceSpan {
     let column = (column_offset + error.column) as usize;
     SourceSpan::in_line((line_offset + error.line) as usize, column..column + error.width.max(1) as usize)

@@ -1,4 +1,4 @@
-//! Checks the fields about files, roles and addresses of each document. `file_sets` checks whole sets.
+//! Checks the fields about files, roles and addresses of each document. The module `file_sets` checks whole file sets.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
@@ -12,10 +12,10 @@ use crate::{SourceFile, address};
 use hafen_files::{MAX_TEMPLATE_BYTES, MAX_TOTAL_TEMPLATE_BYTES};
 use hafen_model::git::files::is_manifest;
 
-/// Directories of the kernel, of the boot loader and of hafen itself.
+/// Directories in which manifests may not write files: those of the kernel, the boot loader and hafen itself.
 const FORBIDDEN_DIRS: [&str; 8] =
     ["/proc", "/sys", "/dev", "/boot", "/etc/hafen", "/run/hafen", "/var/run/hafen", "/var/lib/hafen"];
-/// hafen's program and units, wherever a package or an administrator puts them.
+/// Path suffixes of hafen's own binary and systemd units. Manifests may not write to them, wherever they are installed.
 const HAFEN_FILES: [&str; 6] = [
     "system/hafen-.service.d",
     "system/hafen-shutdown.service.d",
@@ -24,7 +24,8 @@ const HAFEN_FILES: [&str; 6] = [
     "system/hafen.service.d",
     "system/hafen-shutdown.service",
 ];
-/// The longest name in a path: the usual 255 bytes, less what the name of a staged file adds.
+/// The maximum length of one path component. The usual limit is 255 bytes, but the temporary name of a file that is
+/// being written is longer than its final name.
 const MAX_FILE_NAME_BYTES: usize = 240;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, sources: &[&SourceFile], report: &mut FindingReport) {
@@ -105,8 +106,8 @@ impl FileFieldChecker<'_, '_> {
                 "add a `promoteIf` that says when a copy has caught up",
             );
         }
-        let has_roles = raw.is_systemd_unit() && topology.is_promotable(name);
-        if has_roles && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
+        let is_promotable_unit = raw.is_systemd_unit() && topology.is_promotable(name);
+        if is_promotable_unit && raw.on_change == Some(RawOnChange::Word(Reaction::Ignore)) {
             let message = "a unit changes its role by `onChange`, so it cannot ignore its files";
             self.add(Code::ContradictingFields, doc.span(&["onChange"]), message, "write Restart, Reload or a command");
         }
@@ -215,7 +216,7 @@ impl FileFieldChecker<'_, '_> {
     }
 }
 
-/// Why no file is written at this path.
+/// The reason why hafen refuses to write a file at this path. Returns `None` if the path is allowed.
 fn path_refusal_reason(path: &str) -> Option<String> {
     if !path.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain_file_name)) {
         return Some(format!("{path:?} is no plain absolute path of a file"));

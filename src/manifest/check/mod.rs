@@ -1,4 +1,4 @@
-//! Finds faults in well-formed documents, with one file for each subject.
+//! Semantic checks of documents that passed the schema check, with one module for each topic.
 //!
 //! Input → output: a [`DocumentTree`](super::document::DocumentTree) → findings in a
 //! [`FindingReport`](super::findings::FindingReport). Nothing is changed.

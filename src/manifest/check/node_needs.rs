@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::path::Path;
 
-/// Agents that add an address to a node and remove it again, with their parameter for it.
+/// OCF agents that add an IP address to a node, each with the name of the parameter that holds the address.
 const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
 
 /// Units without which a node has no daemon or no network.
@@ -37,19 +37,20 @@ const ESSENTIAL_UNITS: [&str; 17] = [
 /// hafen's own directories. No service may mount a file system at, above or below them.
 const HAFEN_DIRS: [&str; 4] = ["/var/lib/hafen", "/run/hafen", "/var/run/hafen", "/etc/hafen"];
 
-/// What else hafen reads on every node. No service may mount a file system at or above these paths.
+/// System paths that hafen needs on every node. No service may mount a file system at or above them.
 const ESSENTIAL_PATHS: [&str; 9] =
     ["/usr/bin", "/usr/sbin", "/usr/lib/ocf/resource.d", "/bin", "/sbin", "/lib", "/proc", "/sys/fs/cgroup", "/dev"];
 
-/// What a service would take, and where its document says so.
-struct NodeNeedConflict {
+/// A finding about a service that would take over something that a node needs, such as its address. `field_path` is the
+/// offending field below `spec`.
+struct EssentialsConflict {
     field_path: Vec<&'static str>,
     message: String,
     help: &'static str,
 }
 
 pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
-    let owners = address_owners(spec);
+    let owner_by_address = address_owners(spec);
     for (doc, _) in tree.resources() {
         let Some(resource) = spec.resources.get(doc.name.as_str()).filter(|resource| resource.managed) else {
             continue;
@@ -57,11 +58,11 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
         let conflict = match &resource.agent {
             AgentRef::Systemd { unit } => unit_conflict(unit),
             AgentRef::Ocf { name, .. } if name == "Filesystem" => directory_conflict(resource),
-            AgentRef::Ocf { name, .. } if name == "portblock" => port_conflict(resource, &owners),
-            AgentRef::Ocf { name, .. } => address_conflict(name, resource, &owners),
+            AgentRef::Ocf { name, .. } if name == "portblock" => port_conflict(resource, &owner_by_address),
+            AgentRef::Ocf { name, .. } => address_conflict(name, resource, &owner_by_address),
             AgentRef::Foreign { .. } => None,
         };
-        if let Some(NodeNeedConflict { field_path, message, help }) = conflict {
+        if let Some(EssentialsConflict { field_path, message, help }) = conflict {
             report.add(Code::NeededByNode, doc.file, doc.span(&field_path), message, Some(help.to_owned()));
         }
     }
@@ -70,34 +71,40 @@ pub fn check(tree: &DocumentTree, spec: &Spec, report: &mut FindingReport) {
 /// The addresses of nodes and fencing devices, each with a description of its owner.
 fn address_owners(spec: &Spec) -> BTreeMap<IpAddr, String> {
     let localhost: [IpAddr; 2] = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
-    let mut owners: BTreeMap<IpAddr, String> = localhost.map(|address| (address, "every node".to_owned())).into();
+    let mut owner_by_address: BTreeMap<IpAddr, String> =
+        localhost.map(|address| (address, "every node".to_owned())).into();
     for (name, device) in &spec.devices {
-        // A device at a loopback address is a program on each node.
+        // A fencing device with a loopback address is a local program on each node, so it does not own that address.
         let address = device.ip_address().filter(|address| !address.is_loopback());
-        owners.extend(address.map(|address| (address, format!("the fencing device `{name}`"))));
+        owner_by_address.extend(address.map(|address| (address, format!("the fencing device `{name}`"))));
     }
-    // A remote node may well be reached at an address that moves.
+    // Skip remote nodes: their address may be a floating address that a service manages.
     for (name, node) in spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote) {
-        owners.extend(node.addresses.iter().map(|address| (address.to_canonical(), format!("the node `{name}`"))));
+        owner_by_address
+            .extend(node.addresses.iter().map(|address| (address.to_canonical(), format!("the node `{name}`"))));
     }
-    owners
+    owner_by_address
 }
 
-fn address_conflict(agent: &str, resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<NodeNeedConflict> {
+fn address_conflict(
+    agent: &str,
+    resource: &Resource,
+    owner_by_address: &BTreeMap<IpAddr, String>,
+) -> Option<EssentialsConflict> {
     let (_, param) = ADDRESS_AGENTS.into_iter().find(|(name, _)| *name == agent)?;
     let address = parse_host_address(resource.params.get(param)?)?;
-    let owner = owners.get(&address)?;
+    let owner = owner_by_address.get(&address)?;
     if planted(Planted::NodeAddressAccepted) {
         return None;
     }
-    Some(NodeNeedConflict {
+    Some(EssentialsConflict {
         field_path: vec!["params", param],
         message: format!("{address} belongs to {owner}, which would lose it"),
         help: "give the service an address that no machine has",
     })
 }
 
-fn unit_conflict(unit: &str) -> Option<NodeNeedConflict> {
+fn unit_conflict(unit: &str) -> Option<EssentialsConflict> {
     let is_essential = ESSENTIAL_UNITS
         .into_iter()
         .any(|essential| essential == unit || essential.strip_suffix(".service") == Some(unit));
@@ -105,41 +112,42 @@ fn unit_conflict(unit: &str) -> Option<NodeNeedConflict> {
     if !is_essential && mount_point.and_then(|directory| path_hidden_by_mount(&directory)).is_none() {
         return None;
     }
-    Some(NodeNeedConflict {
+    Some(EssentialsConflict {
         field_path: vec!["agent"],
         message: format!("every node needs {unit}, and hafen would stop it"),
         help: "leave this unit to systemd; to only watch it, write `managed: false`",
     })
 }
 
-/// A path that hafen needs, and that a file system at this directory would hide or change.
+/// Finds a path that hafen needs and that a mount at `directory` would hide or change.
 fn path_hidden_by_mount(directory: &str) -> Option<&'static str> {
     let directory = Path::new(directory);
     if !directory.is_absolute() {
         return None;
     }
-    let hidden = HAFEN_DIRS.into_iter().chain(ESSENTIAL_PATHS).find(|path| Path::new(path).starts_with(directory));
-    hidden.or_else(|| HAFEN_DIRS.into_iter().find(|path| directory.starts_with(path)))
+    let hidden_path = HAFEN_DIRS.into_iter().chain(ESSENTIAL_PATHS).find(|path| Path::new(path).starts_with(directory));
+    hidden_path.or_else(|| HAFEN_DIRS.into_iter().find(|path| directory.starts_with(path)))
 }
 
-fn directory_conflict(resource: &Resource) -> Option<NodeNeedConflict> {
+fn directory_conflict(resource: &Resource) -> Option<EssentialsConflict> {
     let directory = resource.params.get("directory")?.trim();
     let hidden_path = path_hidden_by_mount(directory)?;
-    Some(NodeNeedConflict {
+    Some(EssentialsConflict {
         field_path: vec!["params", "directory"],
         message: format!("a file system at {directory} would hide or take away {hidden_path}, which hafen needs"),
         help: "mount it at a directory of the service alone, such as `/srv/NAME`",
     })
 }
 
-fn port_conflict(resource: &Resource, owners: &BTreeMap<IpAddr, String>) -> Option<NodeNeedConflict> {
+fn port_conflict(resource: &Resource, owner_by_address: &BTreeMap<IpAddr, String>) -> Option<EssentialsConflict> {
     let address = resource.params.get("ip").and_then(|ip| parse_host_address(ip));
-    let is_node_address = address.is_none_or(|address| address.is_unspecified() || owners.contains_key(&address));
+    let is_node_address =
+        address.is_none_or(|address| address.is_unspecified() || owner_by_address.contains_key(&address));
     let blocks_hafen = resource.params.get("portno")?.split(',').any(|ports| contains_port(ports, DEFAULT_PORT));
     if !is_node_address || !blocks_hafen {
         return None;
     }
-    Some(NodeNeedConflict {
+    Some(EssentialsConflict {
         field_path: vec!["params", "portno"],
         message: format!("the nodes reach each other on port {DEFAULT_PORT}, which this would block"),
         help: "leave this port out, or block it only for the service's own address",

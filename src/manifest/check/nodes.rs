@@ -21,14 +21,14 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
         check_not_zero(doc, &["fencing", "timeout"], fencing.and_then(|fencing| fencing.timeout), report);
         check_not_zero(doc, &["fencing", "assumeOff"], fencing.and_then(|fencing| fencing.assume_off), report);
         if let Some(watchdog) = &cluster.watchdog {
-            let times = [
+            let durations = [
                 ("leaseTtl", watchdog.lease_ttl),
                 ("selfStopAfter", watchdog.self_stop_after),
                 ("stopBudget", watchdog.stop_budget),
                 ("timeout", watchdog.timeout),
             ];
-            for (field, time) in times {
-                check_not_zero(doc, &["watchdog", field], time, report);
+            for (field, configured_duration) in durations {
+                check_not_zero(doc, &["watchdog", field], configured_duration, report);
             }
         }
         check_not_zero(
@@ -40,9 +40,9 @@ pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
     }
 }
 
-/// Reports a time of zero in a field where zero would make the feature useless.
-pub fn check_not_zero(doc: &Doc, path: &[&str], time: Option<RawDuration>, report: &mut FindingReport) {
-    if time.is_some_and(|time| time.0.is_zero()) {
+/// Reports a duration of zero at this path below `spec`. Use it for fields where zero would make the feature useless.
+pub fn check_not_zero(doc: &Doc, path: &[&str], configured_duration: Option<RawDuration>, report: &mut FindingReport) {
+    if configured_duration.is_some_and(|configured_duration| configured_duration.0.is_zero()) {
         let field = path.last().copied().unwrap_or_default();
         let help = Some("remove the line to get the default".into());
         report.add(Code::ZeroDuration, doc.file, doc.span(path), format!("`{field}` must not be zero"), help);
@@ -50,7 +50,7 @@ pub fn check_not_zero(doc: &Doc, path: &[&str], time: Option<RawDuration>, repor
 }
 
 fn check_addresses(tree: &DocumentTree, report: &mut FindingReport) {
-    let mut first_use: BTreeMap<IpAddr, (&Doc, SourceSpan)> = BTreeMap::new();
+    let mut first_use_by_address: BTreeMap<IpAddr, (&Doc, SourceSpan)> = BTreeMap::new();
     for (doc, node) in tree.nodes() {
         if node.addresses.as_ref().is_none_or(Vec::is_empty) && node.role != Some(NodeRole::Remote) {
             let message = format!("the node `{}` has no address", doc.name);
@@ -59,13 +59,13 @@ fn check_addresses(tree: &DocumentTree, report: &mut FindingReport) {
         }
         for (index, address) in node.addresses.iter().flatten().enumerate() {
             let span = doc.span(&["addresses", &index.to_string()]);
-            if let Some((other, other_span)) = first_use.get(&address.0) {
+            if let Some((other, other_span)) = first_use_by_address.get(&address.0) {
                 let location = report.format_location(other.file, *other_span);
                 let message =
                     format!("the address {} already belongs to the node `{}` ({location})", address.0, other.name);
                 report.add(Code::DuplicateAddress, doc.file, span, message, None);
             } else {
-                first_use.insert(address.0, (doc, span));
+                first_use_by_address.insert(address.0, (doc, span));
             }
         }
     }

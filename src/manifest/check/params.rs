@@ -1,7 +1,7 @@
 //! Checks that agents have the given parameters and understand the values.
 //!
 //! Input → output: one document and the metadata of its agent → findings. An agent whose metadata lists no parameters
-//! is not judged.
+//! is not checked.
 //!
 //! Deliberately absent: whether a value works. Only the agent itself can check that (`validate-all`), where it is
 //! installed.
@@ -32,7 +32,8 @@ struct AgentParamChecker<'a> {
     doc: &'a Doc,
     agent: &'a str,
     metadata: &'a AgentMetadata,
-    /// The snapshot's package that the metadata comes from. None: the metadata comes from the installed agent.
+    /// The Debian package whose metadata was taken from hafen's built-in snapshot. `None` if the metadata comes from an
+    /// installed agent.
     package: Option<&'a String>,
     params: &'a Option<BTreeMap<String, RawString>>,
     secrets: &'a Option<BTreeMap<String, RawSecret>>,
@@ -41,7 +42,7 @@ struct AgentParamChecker<'a> {
 impl AgentParamChecker<'_> {
     /// Checks the names and values of all parameters, and the names of all secrets. `implicit_params` are allowed
     /// although the metadata does not list them.
-    fn check_given(&self, implicit_params: &[&str], report: &mut FindingReport) {
+    fn check_configured_params(&self, implicit_params: &[&str], report: &mut FindingReport) {
         for (key, value) in self.params.iter().flatten() {
             match self.metadata.parameters.get(key) {
                 Some(meta) => self.check_value(key, &value.0, meta, report),
@@ -115,7 +116,8 @@ impl AgentParamChecker<'_> {
 const DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monitor: \
                           `operations: { monitorDeep: { interval: 5m, depth: 20 } }`";
 
-/// Reports the depth of monitors among the parameters of an agent that may have any parameter.
+/// Warns if `params` contains `OCF_CHECK_LEVEL`, which belongs in the monitor's `depth`. This is for agents whose
+/// parameters are unknown; for other agents it is reported as an unknown parameter.
 pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
     if has_key(&resource.params, CHECK_LEVEL_VARIABLE) {
         let message = format!("`{CHECK_LEVEL_VARIABLE}` is not a parameter, so it has no effect here");
@@ -124,7 +126,7 @@ pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut Finding
     }
 }
 
-/// The most parameter names to list in a message when no name is similar.
+/// The maximum number of parameter names to list in a message when no name is similar.
 const MAX_LISTED_PARAMS: usize = 12;
 
 pub fn check_resource_params(
@@ -142,7 +144,7 @@ pub fn check_resource_params(
     let package = catalogue.bundled.get(agent);
     let checker =
         AgentParamChecker { doc, agent, metadata, package, params: &resource.params, secrets: &resource.secrets };
-    checker.check_given(&TRACING_PARAMS, report);
+    checker.check_configured_params(&TRACING_PARAMS, report);
     for (key, meta) in &metadata.parameters {
         if meta.must_be_set() && !checker.is_set(key) {
             checker.report_missing(key, meta, report);
@@ -163,7 +165,7 @@ pub fn check_device_params(
     let agent = device.agent.as_str();
     let package = catalogue.bundled.get(agent);
     let checker = AgentParamChecker { doc, agent, metadata, package, params: &device.params, secrets: &device.secrets };
-    checker.check_given(&[], report);
+    checker.check_configured_params(&[], report);
     for (key, meta) in &metadata.parameters {
         let is_deprecated = DEPRECATED_NAMES.iter().any(|(_, old)| old == key);
         let is_required = meta.must_be_set() && !PARAMS_SET_BY_HAFEN.contains(&key.as_str()) && !is_deprecated;

@@ -3,11 +3,13 @@
 //! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. Each names the constraints that together
 //! leave no node, with their lines: Locations alone, Locations with Colocations, or capacity.
 //!
-//! Invariant: what is reported can never work, whatever the state of the cluster. Conflicts that arise only in a full
-//! cluster are left to `plan` and `simulate`. If a rule with dates or attributes decides, the node counts as allowed.
+//! Invariant: what is reported can never work, whatever the state of the cluster. Conflicts that arise only when other
+//! resources use up the capacity are left to `hafen plan` and `hafen simulate`. If a rule with dates or attributes
+//! decides, the node counts as allowed.
 //!
-//! Deliberately absent: trees with unreadable documents, because these may contain the missing part; and clusters with
-//! `symmetric: false`, where a resource without a Location may follow another resource to an allowed node.
+//! Deliberately absent: checking manifests with unreadable documents, because those may hold the constraint or node
+//! that is missing. Clusters with `symmetric: false` are skipped too, because there a resource without a Location may
+//! follow another resource to an allowed node.
 
 use super::eligibility::selects_node;
 use crate::document::{Doc, DocumentTree};
@@ -18,7 +20,7 @@ use crate::schema::raw::{RawLocation, RawNode, RawQuantity, RawResource};
 use hafen_model::{Colocation, Influence, Kind, ResourceId, Strength};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most constraints to name in one message.
+/// The maximum number of constraints to name in one message.
 const MAX_LISTED_CONSTRAINTS: usize = 4;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
@@ -85,15 +87,16 @@ impl<'a> ColocatedUnit<'a> {
     }
 }
 
-/// All units, as a union-find structure.
-struct ColocatedUnits<'a> {
+/// A union-find structure over [`ColocatedUnit`]s. A `Required` colocation merges two of them.
+struct ColocationUnionFind<'a> {
     by_name: BTreeMap<&'a str, ColocatedUnit<'a>>,
     /// Maps a merged unit to the unit that now contains it.
     merged_into: BTreeMap<&'a str, &'a str>,
 }
 
-impl<'a> ColocatedUnits<'a> {
-    /// The name of the unit that now contains this one.
+impl<'a> ColocationUnionFind<'a> {
+    /// The name of the [`ColocatedUnit`] into which the unit `name` has been merged, or `name` itself if it was not
+    /// merged.
     fn find_root(&self, name: &str) -> Option<&'a str> {
         let (mut root, _) = self.by_name.get_key_value(name)?;
         while let Some(next) = self.merged_into.get(root) {
@@ -103,14 +106,15 @@ impl<'a> ColocatedUnits<'a> {
     }
 
     /// Replaces two units by their union, which takes the name `root`.
-    fn replace(&mut self, absorbed: &'a str, root: &'a str, merged: ColocatedUnit<'a>) {
-        self.merged_into.insert(absorbed, root);
+    fn replace(&mut self, absorbed_name: &'a str, root: &'a str, merged: ColocatedUnit<'a>) {
+        self.merged_into.insert(absorbed_name, root);
         self.by_name.insert(root, merged);
     }
 }
 
 impl<'a> PlacementChecker<'a> {
-    /// The nodes that the Locations of the resource, its group, its clone and its bundle allow.
+    /// Builds the [`ColocatedUnit`] of one resource. Its eligible nodes follow from the Locations of the resource and
+    /// of its group, clone and bundle.
     fn unit_for_resource(&self, resource: &'a str, document: &'a RawResource) -> ColocatedUnit<'a> {
         let mut locations: Vec<(&Doc, &RawLocation)> = Vec::new();
         for name in self.topology.self_and_containers(resource) {
@@ -134,22 +138,22 @@ impl<'a> PlacementChecker<'a> {
     /// Lists the excluded nodes with their constraints: ``not on n1, n2 by `a` (f.yaml:1:2), not on n3 by `b`
     /// (f.yaml:5:2)``.
     fn describe_exclusions(&self, units: &[&ColocatedUnit<'a>], report: &FindingReport) -> String {
-        let mut by_constraint: Vec<(&Doc, Vec<&str>)> = Vec::new();
+        let mut nodes_by_constraint: Vec<(&Doc, Vec<&str>)> = Vec::new();
         for (node_index, doc) in units.iter().flat_map(|unit| &unit.excluded_by) {
             let node = self.nodes[*node_index].0.name.as_str();
-            match by_constraint.iter_mut().find(|(other, _)| std::ptr::eq(*other, *doc)) {
+            match nodes_by_constraint.iter_mut().find(|(other, _)| std::ptr::eq(*other, *doc)) {
                 Some((_, nodes)) if nodes.contains(&node) => {}
                 Some((_, nodes)) => nodes.push(node),
-                None => by_constraint.push((doc, vec![node])),
+                None => nodes_by_constraint.push((doc, vec![node])),
             }
         }
         let mut parts = Vec::new();
-        for (doc, nodes) in by_constraint.iter().take(MAX_LISTED_CONSTRAINTS) {
+        for (doc, nodes) in nodes_by_constraint.iter().take(MAX_LISTED_CONSTRAINTS) {
             let location = report.format_location(doc.file, doc.name_span());
             parts.push(format!("not on {} by `{}` ({location})", nodes.join(", "), doc.name));
         }
-        if by_constraint.len() > MAX_LISTED_CONSTRAINTS {
-            parts.push(format!("and {} more", by_constraint.len() - MAX_LISTED_CONSTRAINTS));
+        if nodes_by_constraint.len() > MAX_LISTED_CONSTRAINTS {
+            parts.push(format!("and {} more", nodes_by_constraint.len() - MAX_LISTED_CONSTRAINTS));
         }
         parts.join(", ")
     }
@@ -158,17 +162,20 @@ impl<'a> PlacementChecker<'a> {
         nodes.iter().map(|node_index| self.nodes[*node_index].0.name.as_str()).collect::<Vec<_>>().join(", ")
     }
 
-    /// Describes the capacity of which no allowed node has enough. None: at least one node has enough.
+    /// Describes the capacity that the resources need and that no eligible node has. Returns `None` if they fit on at
+    /// least one eligible node.
     fn capacity_shortfall(&self, unit: &ColocatedUnit) -> Option<String> {
-        if unit.eligible_nodes.is_empty() || unit.eligible_nodes.iter().any(|node| self.has_room(*node, unit)) {
+        if unit.eligible_nodes.is_empty()
+            || unit.eligible_nodes.iter().any(|node| self.has_enough_capacity(*node, unit))
+        {
             return None;
         }
         let mut demands = Vec::new();
         for (name, amount) in &unit.demand {
-            let largest = unit.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
-            if *amount > largest {
+            let largest_capacity = unit.eligible_nodes.iter().map(|node| self.capacity(*node, name)).max().unwrap_or(0);
+            if *amount > largest_capacity {
                 return Some(format!(
-                    "{amount} of `{name}`, of which no node that may run this has more than {largest}"
+                    "{amount} of `{name}`, of which no node that may run this has more than {largest_capacity}"
                 ));
             }
             demands.push(format!("{amount} of `{name}`"));
@@ -176,8 +183,8 @@ impl<'a> PlacementChecker<'a> {
         Some(format!("{}, and no node that may run this has all of that", demands.join(" and ")))
     }
 
-    /// Whether the unit fits on the node if nothing else runs there.
-    fn has_room(&self, node_index: usize, unit: &ColocatedUnit) -> bool {
+    /// Whether these colocated resources fit on the node if nothing else runs there.
+    fn has_enough_capacity(&self, node_index: usize, unit: &ColocatedUnit) -> bool {
         unit.demand.iter().all(|(name, amount)| *amount <= self.capacity(node_index, name))
     }
 
@@ -194,9 +201,10 @@ impl<'a> PlacementChecker<'a> {
         report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
     }
 
-    /// Applies the colocations one after the other. Each joins two units, which may already contain several resources.
+    /// Checks the `Required` and `Forbidden` colocations in order. Each `Required` one merges two [`ColocatedUnit`]s,
+    /// so later checks see the combined restrictions.
     fn check_colocations(&self, units: BTreeMap<&'a str, ColocatedUnit<'a>>, report: &mut FindingReport) {
-        let mut units = ColocatedUnits { by_name: units, merged_into: BTreeMap::new() };
+        let mut units = ColocationUnionFind { by_name: units, merged_into: BTreeMap::new() };
         for (doc, raw) in self.tree.colocations() {
             for pair in constraints::colocation_pairs(raw, |_| Influence::Always) {
                 if pair.node_label.is_none() && matches!(pair.strength, Strength::Required | Strength::Forbidden) {
@@ -211,7 +219,7 @@ impl<'a> PlacementChecker<'a> {
         &self,
         doc: &Doc,
         pair: &Colocation,
-        units: &mut ColocatedUnits<'a>,
+        units: &mut ColocationUnionFind<'a>,
         report: &mut FindingReport,
     ) {
         let a = &pair.resource.resource;
@@ -223,7 +231,7 @@ impl<'a> PlacementChecker<'a> {
         if left_name == right_name || left.eligible_nodes.is_empty() || right.eligible_nodes.is_empty() {
             return;
         }
-        // Copies of a clone run on several nodes. A resource that runs with a clone needs only one of these nodes.
+        // Replicas of a clone run on several nodes. A resource that runs with a clone needs only one of these nodes.
         let has_clone = [a, b].iter().any(|id| self.topology.enclosing_clone(id.as_str()).is_some());
         if pair.strength == Strength::Forbidden {
             if !has_clone && left.eligible_nodes == right.eligible_nodes && left.eligible_nodes.len() == 1 {
@@ -267,13 +275,13 @@ impl<'a> PlacementChecker<'a> {
         }
     }
 
-    /// The name of the unit that a resource, group or clone belongs to before any colocation is applied.
+    /// The name of the initial [`ColocatedUnit`] of a resource, group or clone, before colocations merge any units.
     fn unit_name<'n>(&self, id: &'n ResourceId) -> &'n str
     where
         'a: 'n,
     {
-        let cloned = self.topology.enclosing_clone(id.as_str()).map(|(_, clone)| clone.resource.0.as_str());
-        let name = cloned.unwrap_or(id.as_str());
+        let cloned_resource = self.topology.enclosing_clone(id.as_str()).map(|(_, clone)| clone.resource.0.as_str());
+        let name = cloned_resource.unwrap_or(id.as_str());
         self.topology.group_of(name).unwrap_or(name)
     }
 

@@ -9,7 +9,7 @@ use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
 use crate::schema::raw::{RawString, has_key};
 
-/// A name with one of these words suggests a secret.
+/// A parameter whose name contains one of these words probably holds a secret.
 const SECRET_WORDS: [&str; 11] = [
     "password",
     "passwd",
@@ -23,11 +23,11 @@ const SECRET_WORDS: [&str; 11] = [
     "credentials",
     "pwd",
 ];
-/// A name with both words of a pair suggests a secret.
+/// A parameter whose name contains one of these word pairs probably holds a secret.
 const SECRET_WORD_PAIRS: [[&str; 2]; 5] =
     [["api", "key"], ["secret", "key"], ["private", "key"], ["access", "key"], ["auth", "key"]];
-/// With one of these words the name means something else, such as the place of the secret or how the secret is
-/// requested.
+/// A parameter whose name contains one of these words holds no secret itself. Examples are `password_file` and
+/// `password_prompt`.
 const NON_SECRET_WORDS: [&str; 12] =
     ["file", "path", "script", "dir", "command", "cmd", "method", "type", "timeout", "prompt", "user", "ttl"];
 
@@ -86,10 +86,10 @@ fn is_secret_name(key: &str) -> bool {
         || words.windows(2).any(|pair| SECRET_WORD_PAIRS.contains(&[pair[0], pair[1]]))
 }
 
-/// False for paths, which say where a secret is, and for switches, which say whether there is one.
+/// Whether a parameter value could be a secret. Absolute paths and boolean values such as `yes` cannot.
 fn may_be_secret(value: &str) -> bool {
-    let switch_values = ["", "yes", "no", "true", "false", "1", "0", "on", "off"];
-    !value.starts_with('/') && !switch_values.iter().any(|word| word.eq_ignore_ascii_case(value))
+    let boolean_values = ["", "yes", "no", "true", "false", "1", "0", "on", "off"];
+    !value.starts_with('/') && !boolean_values.iter().any(|word| word.eq_ignore_ascii_case(value))
 }
 
 fn detect_secret_kind(value: &str) -> Option<&'static str> {
@@ -108,7 +108,7 @@ fn is_access_token(word: &str) -> bool {
     word.len() >= 20 && prefixes.iter().any(|prefix| word.starts_with(prefix))
 }
 
-/// Whether the text contains an address with a password: `SCHEME://USER:PASSWORD@HOST`.
+/// Whether the text contains a URL with a password: `SCHEME://USER:PASSWORD@HOST`.
 fn has_url_password(text: &str) -> bool {
     text.match_indices("://").any(|(offset, separator)| {
         let host = text[offset + separator.len()..].split(['/', '?', '#', ' ', '"', '\'']).next().unwrap_or_default();

@@ -10,8 +10,8 @@ use crate::yaml::tree::SourceSpan;
 use hafen_model::Kind;
 use std::collections::BTreeMap;
 
-/// The most suggestions for one tree. Each compares with every name, so in a tree full of wrong names they would take
-/// longer than reading it.
+/// The maximum number of "did you mean" suggestions per check. Each one compares a name with all known names, which
+/// would be too slow for manifests full of wrong names.
 const MAX_SUGGESTIONS: usize = 50;
 
 pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
@@ -54,8 +54,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    /// Reports a name that does not refer to a document of this kind. `span` is called only for a finding. Returns the
-    /// document if there is one.
+    /// Finds the document that a name refers to, and reports the name if there is no such document of this kind. `span`
+    /// is called only to build that finding.
     fn resolve_reference(
         &mut self,
         doc: &Doc,
@@ -64,10 +64,10 @@ impl<'a> ReferenceChecker<'a, '_> {
         name: &str,
     ) -> Option<&'a Doc> {
         let tree = self.tree;
-        if let Some(referenced) = tree.find(kind, name) {
-            return Some(referenced);
+        if let Some(referenced_doc) = tree.find(kind, name) {
+            return Some(referenced_doc);
         }
-        // The name may be in what could not be read.
+        // The referenced document may be in a file that could not be parsed.
         if tree.is_incomplete {
             return None;
         }
@@ -94,7 +94,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         self.resolve_reference(doc, || doc.span(path), kind, &name.0)
     }
 
-    /// Resolves the key at the end of this path below `spec`.
+    /// Checks a reference that is a map key: the last element of `path` must name a document of this kind.
     fn resolve_key(&mut self, doc: &Doc, path: &[&str], kind: Kind) {
         if let Some(name) = path.last() {
             self.resolve_reference(doc, || doc.key_span(path), kind, name);
@@ -108,7 +108,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    /// The last group that lists each resource.
+    /// Maps each resource to its group. If several groups list the resource, the last one wins.
     fn group_by_member(&self) -> BTreeMap<&'a str, &'a str> {
         let mut groups = BTreeMap::new();
         for (doc, group) in self.tree.groups() {
@@ -138,10 +138,11 @@ impl<'a> ReferenceChecker<'a, '_> {
                 self.resolve_list(doc, &["nodes"], Kind::Node, names);
             }
             if let Some(name) = &files.resource
-                && let Some(referenced) = self.resolve_at(doc, &["resource"], Kind::Resource, name)
-                && referenced.kind != Kind::Resource
+                && let Some(referenced_doc) = self.resolve_at(doc, &["resource"], Kind::Resource, name)
+                && referenced_doc.kind != Kind::Resource
             {
-                let message = format!("`{}` is a {}; files belong to a Resource", referenced.name, referenced.kind);
+                let message =
+                    format!("`{}` is a {}; files belong to a Resource", referenced_doc.name, referenced_doc.kind);
                 let help = "name the Resource in it".to_owned();
                 self.report.add(Code::WrongReference, doc.file, doc.span(&["resource"]), message, Some(help));
             }
@@ -149,16 +150,17 @@ impl<'a> ReferenceChecker<'a, '_> {
     }
 
     fn check_groups(&mut self) {
-        let mut first_group: BTreeMap<&str, &Doc> = BTreeMap::new();
+        let mut group_doc_by_member: BTreeMap<&str, &Doc> = BTreeMap::new();
         for (doc, group) in self.tree.groups() {
             for (member_index, member) in group.members.iter().enumerate() {
                 let path = ["members", &member_index.to_string()];
-                let Some(referenced) = self.resolve_at(doc, &path, Kind::Resource, member) else { continue };
-                if referenced.kind != Kind::Resource {
-                    let message = format!("`{}` is a {}; members of groups are resources", member.0, referenced.kind);
+                let Some(referenced_doc) = self.resolve_at(doc, &path, Kind::Resource, member) else { continue };
+                if referenced_doc.kind != Kind::Resource {
+                    let message =
+                        format!("`{}` is a {}; members of groups are resources", member.0, referenced_doc.kind);
                     self.report.add(Code::WrongReference, doc.file, doc.span(&path), message, None);
                 }
-                let Some(first) = first_group.insert(&member.0, doc) else { continue };
+                let Some(first) = group_doc_by_member.insert(&member.0, doc) else { continue };
                 let message = if first.name == doc.name {
                     format!("`{}` is listed twice", member.0)
                 } else {
@@ -176,18 +178,18 @@ impl<'a> ReferenceChecker<'a, '_> {
     }
 
     fn check_clones(&mut self) {
-        let mut first_clone: BTreeMap<&str, &str> = BTreeMap::new();
+        let mut clone_by_resource: BTreeMap<&str, &str> = BTreeMap::new();
         let group_by_member = self.group_by_member();
         for (doc, clone) in self.tree.clones() {
             let name = clone.resource.0.as_str();
             let span = doc.span(&["resource"]);
-            let Some(referenced) = self.resolve_reference(doc, || span, Kind::Resource, name) else { continue };
-            let (message, help) = if referenced.kind == Kind::Clone {
+            let Some(referenced_doc) = self.resolve_reference(doc, || span, Kind::Resource, name) else { continue };
+            let (message, help) = if referenced_doc.kind == Kind::Clone {
                 (format!("`{name}` is a Clone; a clone copies a Resource or a Group"), None)
             } else if let Some(group) = group_by_member.get(name) {
                 let help = format!("clone the group: `resource: {group}`");
                 (format!("`{name}` is a member of the group `{group}`"), Some(help))
-            } else if let Some(first) = first_clone.insert(name, &doc.name) {
+            } else if let Some(first) = clone_by_resource.insert(name, &doc.name) {
                 (format!("`{name}` is already copied by the clone `{first}`"), None)
             } else {
                 continue;
@@ -201,7 +203,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         let mut node_by_connection: BTreeMap<&str, &Doc> = BTreeMap::new();
         for (doc, node) in self.tree.nodes() {
             let Some(name) = &node.connection else { continue };
-            self.check_primitive(doc, &["connection"], &name.0);
+            self.check_single_resource_reference(doc, &["connection"], &name.0);
             if let Some(other) = node_by_connection.insert(&name.0, doc) {
                 let message = format!("`{}` is already the connection of the node `{}`", name.0, other.name);
                 self.report.add(Code::WrongReference, doc.file, doc.span(&["connection"]), message, None);
@@ -214,9 +216,9 @@ impl<'a> ReferenceChecker<'a, '_> {
             .collect();
         for (doc, resource) in self.tree.resources() {
             let Some(name) = &resource.inside else { continue };
-            self.check_primitive(doc, &["inside"], &name.0);
-            // The chain has at most as many steps as there are resources with `inside`. If it meets this resource
-            // again, there is a cycle.
+            self.check_single_resource_reference(doc, &["inside"], &name.0);
+            // Follow the `inside` references outwards. If they lead back to this resource, they form a cycle. The
+            // number of steps is limited, because they may run into another cycle.
             let containers = std::iter::successors(Some(name.0.as_str()), |inner| container_of.get(inner).copied());
             if containers.take(container_of.len()).any(|outer| outer == doc.name) {
                 let message = format!("`{}` would run inside of itself", doc.name);
@@ -225,12 +227,13 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    /// Checks that the name refers to a single resource: no group, no clone and no resource with several copies.
-    fn check_primitive(&mut self, doc: &Doc, path: &[&str], name: &str) {
-        let Some(referenced) = self.resolve_reference(doc, || doc.span(path), Kind::Resource, name) else { return };
+    /// Checks that the name refers to a single resource: no group, no clone and no resource with several replicas.
+    fn check_single_resource_reference(&mut self, doc: &Doc, path: &[&str], name: &str) {
+        let Some(referenced_doc) = self.resolve_reference(doc, || doc.span(path), Kind::Resource, name) else { return };
         let is_cloned = self.tree.clones().any(|(_, clone)| clone.resource.0 == name);
-        if referenced.kind != Kind::Resource || is_cloned {
-            let description = if is_cloned { "copied by a Clone".to_owned() } else { format!("a {}", referenced.kind) };
+        if referenced_doc.kind != Kind::Resource || is_cloned {
+            let description =
+                if is_cloned { "copied by a Clone".to_owned() } else { format!("a {}", referenced_doc.kind) };
             let message = format!("`{name}` is {description}; here one resource is meant");
             self.report.add(Code::WrongReference, doc.file, doc.span(path), message, None);
         }
@@ -241,7 +244,7 @@ impl<'a> ReferenceChecker<'a, '_> {
         let mut bundle_by_resource: BTreeMap<&str, &str> = BTreeMap::new();
         for (doc, bundle) in self.tree.bundles() {
             let Some(name) = &bundle.resource else { continue };
-            self.check_primitive(doc, &["resource"], &name.0);
+            self.check_single_resource_reference(doc, &["resource"], &name.0);
             let description = if let Some(first) = bundle_by_resource.insert(&name.0, &doc.name) {
                 format!("inside of the bundle `{first}`")
             } else if let Some(group) = group_by_member.get(name.0.as_str()) {
@@ -254,10 +257,10 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    /// Whether this is the name of a node inside a bundle's container.
+    /// Whether the name has the form `BUNDLE-N`, which names the node inside one of a bundle's containers.
     fn is_bundle_node(&self, name: &str) -> bool {
-        let Some((bundle, number)) = name.rsplit_once('-') else { return false };
-        number.parse::<u32>().is_ok() && self.tree.bundles().any(|(doc, _)| doc.name == bundle)
+        let Some((bundle, replica_index)) = name.rsplit_once('-') else { return false };
+        replica_index.parse::<u32>().is_ok() && self.tree.bundles().any(|(doc, _)| doc.name == bundle)
     }
 
     fn check_orders(&mut self) {

@@ -1,10 +1,10 @@
-//! Checks the operations, roles and numbers of copies of resources, groups and clones.
+//! Checks the operations, roles and numbers of replicas of resources, groups and clones.
 
 use super::nodes::check_not_zero;
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
 use crate::resolve::topology::ResourceTopology;
-use crate::schema::raw::{Inherited, RawBundle, RawClone, RawOperations, RawResource};
+use crate::schema::raw::{InheritableSettings, RawBundle, RawClone, RawOperations, RawResource};
 use hafen_model::{BundlePart, KNOWN_DEPTHS, Kind, OpName, Requires, ResourceId, TargetRole};
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
@@ -44,7 +44,7 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
 }
 
-fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, report: &mut FindingReport) {
+fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &InheritableSettings, report: &mut FindingReport) {
     for (name, operation) in inherited.operations.into_iter().flat_map(RawOperations::configured) {
         let name_text = name.to_string();
         let operation_path = [prefix, &["operations", &name_text]].concat();
@@ -56,18 +56,18 @@ fn check_inheritable_fields(doc: &Doc, prefix: &[&str], inherited: &Inherited, r
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
         if is_recurring {
-            check_depth(doc, &child_path(&operation_path, "depth"), operation.depth, report);
+            check_monitor_depth(doc, &child_path(&operation_path, "depth"), operation.depth, report);
         } else if operation.depth.is_some() {
             let message = format!("only monitors have a depth, so `depth` of `{name}` has no effect");
             let span = doc.key_span(&child_path(&operation_path, "depth"));
             report.add(Code::NoEffect, doc.file, span, message, Some("remove the line".into()));
         }
     }
-    if let Some(deep) = inherited.operations.and_then(|operations| operations.monitor_deep.as_ref()) {
+    if let Some(deep_monitor) = inherited.operations.and_then(|operations| operations.monitor_deep.as_ref()) {
         let operation_path = [prefix, &["operations", "monitorDeep"]].concat();
-        check_not_zero(doc, &child_path(&operation_path, "timeout"), deep.timeout, report);
-        check_depth(doc, &child_path(&operation_path, "depth"), deep.depth, report);
-        if deep.on_fail.is_some() {
+        check_not_zero(doc, &child_path(&operation_path, "timeout"), deep_monitor.timeout, report);
+        check_monitor_depth(doc, &child_path(&operation_path, "depth"), deep_monitor.depth, report);
+        if deep_monitor.on_fail.is_some() {
             let message = "a failure of `monitorDeep` counts as one of `monitor`, so its `onFail` has no effect";
             let help = "write `onFail` for `monitor`".to_owned();
             report.add(
@@ -105,7 +105,8 @@ fn check_systemd_params(doc: &Doc, resource: &RawResource, report: &mut FindingR
     }
 }
 
-/// Reports the depths that the document of a systemd unit sets. Inherited ones may be meant for other resources.
+/// Warns if a systemd resource sets a monitor `depth` or `monitorDeep`, which have no effect on systemd units.
+/// Inherited settings are not reported, because they may be meant for other resources.
 fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
     let Some(operations) = &resource.operations else { return };
     let message = "a systemd unit is running or not: there is nothing deeper to look at";
@@ -119,7 +120,7 @@ fn check_systemd_depth(doc: &Doc, resource: &RawResource, report: &mut FindingRe
     }
 }
 
-fn check_depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
+fn check_monitor_depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut FindingReport) {
     if let Some(depth) = depth.filter(|depth| !KNOWN_DEPTHS.contains(depth)) {
         let message = format!("OCF has no depth {depth}");
         let help = "write 0, 10, 20 or 30, or waive this if the agent's manual names the number".to_owned();
@@ -127,7 +128,7 @@ fn check_depth(doc: &Doc, path: &[&str], depth: Option<u32>, report: &mut Findin
     }
 }
 
-fn check_roles(doc: &Doc, inherited: &Inherited, topology: &ResourceTopology, report: &mut FindingReport) {
+fn check_roles(doc: &Doc, inherited: &InheritableSettings, topology: &ResourceTopology, report: &mut FindingReport) {
     if topology.is_promotable(&doc.name) {
         return;
     }

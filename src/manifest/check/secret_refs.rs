@@ -4,8 +4,8 @@
 //! devices in the form of the spec. Findings: a secret with no form or several forms, invalid armor, SOPS files and
 //! values that are missing or not encrypted.
 //!
-//! Deliberately absent: whether a key fits. Only the nodes have the keys. A node that cannot decrypt a secret reports
-//! that in `status`.
+//! Deliberately absent: whether a node's private key can decrypt a secret. Only the nodes have the keys. A node that
+//! cannot decrypt a secret reports that in `status`.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport, did_you_mean};
@@ -26,7 +26,8 @@ pub struct ResolvedSecrets {
 }
 
 impl ResolvedSecrets {
-    /// Adds the secrets to their resources and devices in the spec. Returns those of the Files documents.
+    /// Adds the secrets to their resources and devices in the spec. Returns the secrets of the Files documents, by
+    /// document name.
     pub fn insert_into(self, spec: &mut Spec) -> BTreeMap<String, SecretRefs> {
         for (name, secrets) in self.resources {
             if let Some(resource) = spec.resources.get_mut(&name) {
@@ -42,7 +43,7 @@ impl ResolvedSecrets {
     }
 }
 
-/// Checks all secrets.
+/// Checks the secrets of all Resource, Files and FencingDevice documents, and returns the valid ones.
 pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingReport) -> ResolvedSecrets {
     let mut resolver = SecretResolver { files, sops_cache: BTreeMap::new() };
     for (file_index, _) in files.iter().enumerate().filter(|(_, file)| sops::is_sops_file(file)) {
@@ -55,20 +56,20 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
             report.add(Code::SopsNotEncrypted, file_index, SourceSpan::FILE_START, message, Some(help));
         }
     }
-    let mut resolved = ResolvedSecrets::default();
+    let mut resolved_secrets = ResolvedSecrets::default();
     for (doc, raw) in tree.resources() {
         let secrets = resolver.resolve_all(doc, raw.secrets.as_ref(), report);
-        resolved.resources.insert(ResourceId::new(doc.name.as_str()), secrets);
+        resolved_secrets.resources.insert(ResourceId::new(doc.name.as_str()), secrets);
         check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
     }
     for (doc, raw) in tree.files() {
-        resolved.files.insert(doc.name.clone(), resolver.resolve_all(doc, raw.secrets.as_ref(), report));
+        resolved_secrets.files.insert(doc.name.clone(), resolver.resolve_all(doc, raw.secrets.as_ref(), report));
     }
     for (doc, raw) in tree.devices() {
         let secrets = resolver.resolve_all(doc, raw.secrets.as_ref(), report);
-        resolved.devices.insert(DeviceId::new(doc.name.as_str()), secrets);
+        resolved_secrets.devices.insert(DeviceId::new(doc.name.as_str()), secrets);
     }
-    resolved
+    resolved_secrets
 }
 
 /// Reports names that are in both `params` and `secrets`.
@@ -98,7 +99,7 @@ struct SopsReferenceError {
 
 struct SecretResolver<'a> {
     files: &'a [&'a SourceFile],
-    /// SOPS files by position in the list of files. Each is read once, however many values refer to it.
+    /// A cache of parsed SOPS files, by index in `files`. Each file is parsed once, however many secrets refer to it.
     sops_cache: BTreeMap<usize, Result<Arc<ParsedSopsFile>, SopsError>>,
 }
 
@@ -191,18 +192,18 @@ impl SecretResolver<'_> {
     fn resolve_sops(&mut self, doc: &Doc, name: &str, raw: &RawSops) -> Result<SopsSecret, SopsReferenceError> {
         let manifest_path = doc.span(&["secrets", name, "sops", "file"]).origin(self.files, doc.file).file;
         let file_index = self.find_sops_file(&manifest_path, &raw.file)?;
-        let parsed = self.load_sops_file(file_index).map_err(|error| unusable_file_error(&raw.file, &error))?;
+        let parsed_file = self.load_sops_file(file_index).map_err(|error| unusable_file_error(&raw.file, &error))?;
         let path = &self.files[file_index].path;
-        let values = &parsed.file.document.values;
-        let mut matching = values.iter().zip(&parsed.file.spans).filter(|(value, _)| value.key == raw.key);
-        let Some((value, span)) = matching.next() else {
+        let values = &parsed_file.file.document.values;
+        let mut matching_values = values.iter().zip(&parsed_file.file.spans).filter(|(value, _)| value.key == raw.key);
+        let Some((value, span)) = matching_values.next() else {
             let keys: Vec<&str> = values.iter().map(|value| value.key.as_str()).collect();
             let message = format!("`{}` has no value `{}`", raw.file, raw.key);
             let help = did_you_mean(&raw.key, keys.iter().copied())
                 .unwrap_or_else(|| format!("its values are {}", abbreviated_list(&keys)));
             return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
         };
-        if matching.next().is_some() {
+        if matching_values.next().is_some() {
             let message = format!("`{}` names two values of `{}`", raw.key, raw.file);
             let help = "give the keys names without dots".to_owned();
             return Err(SopsReferenceError { code: Code::BadSops, field: "key", message, help });
@@ -217,7 +218,7 @@ impl SecretResolver<'_> {
             ciphertext_digest: Digest::of(ciphertext.as_bytes()),
             file: path.clone(),
             key: raw.key.clone(),
-            document: Some(parsed.document.clone()),
+            document: Some(parsed_file.document.clone()),
         })
     }
 
@@ -253,7 +254,7 @@ fn unusable_file_error(path: &str, error: &SopsError) -> SopsReferenceError {
     SopsReferenceError { code: Code::BadSops, field: "file", message, help }
 }
 
-/// The most values to list in a message when no value has a similar name.
+/// The maximum number of values to list in a message when no value has a similar name.
 const MAX_LISTED_KEYS: usize = 8;
 
 fn abbreviated_list(keys: &[&str]) -> String {
@@ -264,7 +265,8 @@ fn abbreviated_list(keys: &[&str]) -> String {
     }
 }
 
-/// Resolves a path relative to `from_file`. None: the path leads out of the tree.
+/// Resolves a path relative to the directory of `from_file`. Returns `None` if the path is absolute or leaves the
+/// directory of the manifests.
 pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = from_file.split('/').collect();
     parts.pop();
@@ -273,7 +275,7 @@ pub fn resolve_relative(from_file: &str, path: &str) -> Option<String> {
             "." => {}
             ".." if parts.last() == Some(&"..") => return None,
             ".." => drop(parts.pop()?),
-            // An absolute path leads out of the tree.
+            // An empty component means an absolute path, or a doubled or trailing slash. All are refused.
             "" => return None,
             name => parts.push(name),
         }

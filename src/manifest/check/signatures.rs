@@ -1,4 +1,4 @@
-//! Checks the rules about signatures: can they be satisfied, and can nobody bypass them?
+//! Checks the Cluster's rules for commit signatures: each must be satisfiable, and must not be easy to bypass.
 //!
 //! Input → output: a [`DocumentTree`] → findings about patterns, signers, and rules that do not protect the file in
 //! which they are written.
@@ -34,16 +34,16 @@ pub fn check(tree: &DocumentTree, files: &[&SourceFile], report: &mut FindingRep
     }
 }
 
-/// A file of signers that a rule names.
+/// A file with the public keys of allowed signers, as a signature rule names it in `signers.files`.
 #[derive(Debug, Clone, PartialEq)]
 pub struct SignersFile {
-    /// From the root of the repository.
+    /// The path of the file, relative to the root of the repository.
     pub path: String,
     /// The finding to report if the file does not exist.
     pub if_missing: Diagnostic,
 }
 
-/// All files of signers that the rules name.
+/// All files that the Cluster's signature rules name in `signers.files`.
 pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersFile> {
     let mut signer_files = Vec::new();
     for (doc, cluster) in tree.clusters() {
@@ -65,7 +65,7 @@ pub fn signers_files(tree: &DocumentTree, files: &[&SourceFile]) -> Vec<SignersF
     signer_files
 }
 
-/// The place of one item of a list in a rule, or of the rule if the list does not exist.
+/// The span of one item of the list at `path` in a signature rule. Falls back to the span of the whole rule.
 fn rule_item_span(doc: &Doc, rule_index: usize, path: &[&str], item_index: usize) -> SourceSpan {
     let node = signature_rule_node(doc, rule_index)
         .and_then(|node| node.get_path(path))
@@ -93,30 +93,30 @@ fn check_patterns(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report:
 }
 
 fn check_signers(doc: &Doc, rule_index: usize, rule: &RawSignatureRule, report: &mut FindingReport) {
-    let ssh = rule.signers.ssh.as_deref().unwrap_or_default();
-    let gpg = rule.signers.gpg.as_deref().unwrap_or_default();
+    let ssh_signers = rule.signers.ssh.as_deref().unwrap_or_default();
+    let gpg_keys = rule.signers.gpg.as_deref().unwrap_or_default();
     let files = rule.signers.files.as_deref().unwrap_or_default();
     let rule_span = signature_rule_span(doc, rule_index);
     let accepted_count = match rule.require.unwrap_or_default() {
-        SignatureKind::Any => ssh.len() + gpg.len(),
-        SignatureKind::Ssh => ssh.len(),
-        SignatureKind::Gpg => gpg.len(),
+        SignatureKind::Any => ssh_signers.len() + gpg_keys.len(),
+        SignatureKind::Ssh => ssh_signers.len(),
+        SignatureKind::Gpg => gpg_keys.len(),
     };
     if accepted_count + files.len() == 0 {
         let help = "name them in `signers: { ssh: […], gpg: […], files: […] }`";
         report_bad_rule(doc, rule_span, "the rule has no signer whose signature would count", help, report);
     }
-    if ssh.len() + gpg.len() + files.len() > MAX_SIGNERS {
+    if ssh_signers.len() + gpg_keys.len() + files.len() > MAX_SIGNERS {
         let help = "list them in a file, and name it in `signers.files`";
         report_bad_rule(doc, rule_span, &format!("more than {MAX_SIGNERS} signers in one rule"), help, report);
     }
-    for (index, line) in ssh.iter().enumerate() {
+    for (index, line) in ssh_signers.iter().enumerate() {
         let Err(error) = check_ssh_signer(line) else { continue };
         let span = rule_item_span(doc, rule_index, &["signers", "ssh"], index);
         let help = "a signer is like `ada@example.org ssh-ed25519 AAAA…`; `cat ~/.ssh/id_ed25519.pub` prints the key";
         report_bad_rule(doc, span, &format!("this is no SSH signer: {error}"), help, report);
     }
-    for (index, key) in gpg.iter().enumerate() {
+    for (index, key) in gpg_keys.iter().enumerate() {
         let span = rule_item_span(doc, rule_index, &["signers", "gpg"], index);
         if key.contains("PRIVATE KEY BLOCK") {
             let message = "this is a private key: whoever reads the repository can sign with it now";
@@ -142,7 +142,8 @@ fn report_bad_rule(doc: &Doc, span: SourceSpan, message: &str, help: &str, repor
     report.add(Code::BadSignatureRule, doc.file, span, message, Some(help.to_owned()));
 }
 
-/// Reports rules that do not cover their own file. Without that, everybody who may push could change the rules.
+/// Warns if no signature rule covers the manifest that defines the rules, or a file that lists their signers. Anyone
+/// who may push could then change the rules.
 fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceFile], report: &mut FindingReport) {
     let rules = cluster.signatures.as_deref().unwrap_or_default();
     if rules.is_empty() {
@@ -150,8 +151,8 @@ fn check_rules_cover_own_file(doc: &Doc, cluster: &RawCluster, files: &[&SourceF
     }
     let own_path = files.get(doc.file).map(|file| file.path.as_str());
     let signer_paths = rules.iter().flat_map(|rule| rule.signers.files.iter().flatten().map(String::as_str));
-    let covered = SignedPathMatcher::new(rules.iter().flat_map(|rule| &rule.paths));
-    if let Some(file) = own_path.into_iter().chain(signer_paths).find(|file| !covered.matches(file.as_bytes())) {
+    let signed_paths = SignedPathMatcher::new(rules.iter().flat_map(|rule| &rule.paths));
+    if let Some(file) = own_path.into_iter().chain(signer_paths).find(|file| !signed_paths.matches(file.as_bytes())) {
         let message = format!("no rule covers `{file}`: whoever may push could change who must sign");
         let help = format!("add `{file}` to the `paths` of one of them");
         report.add(Code::UnprotectedRules, doc.file, doc.key_span(&["signatures"]), message, Some(help));

@@ -10,7 +10,7 @@ use crate::findings::{Code, FindingReport};
 use crate::schema::source::{RawReport, RawSource};
 use hafen_model::Provider;
 
-/// The longest name of a status that GitHub and Gitea can store. GitLab refuses longer names.
+/// The maximum length of the context (the name) of a commit status. Longer names do not work on all forges.
 const MAX_CONTEXT_LEN: usize = 200;
 
 pub fn check(tree: &DocumentTree, report: &mut FindingReport) {
@@ -84,7 +84,8 @@ fn is_valid_context(text: &str) -> bool {
     !text.is_empty() && !text.contains(char::is_control) && text.len() <= MAX_CONTEXT_LEN
 }
 
-/// Allows `@`, because `plaintext_secrets` reports names and passwords in a URL.
+/// Whether a character may appear in the host part of a URL. `@` is allowed, because `plaintext_secrets` reports
+/// passwords in URLs with a better message.
 fn is_host_char(c: char) -> bool {
     c.is_ascii_alphanumeric() || matches!(c, '-' | '.' | ':' | '[' | ']' | '@' | '_')
 }

@@ -1,8 +1,8 @@
-//! Checks that times fit together: resources are monitored, repeated failures can add up, and fencing devices have
-//! enough time.
+//! Checks that intervals and timeouts are consistent: resources are monitored, repeated failures can add up, and
+//! fencing devices have enough time.
 //!
 //! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. The times of watchdogs and of detection
-//! are checked in `fencing` and `nodes`, and the time-outs that agents suggest in `agents`.
+//! are checked in `fencing` and `nodes`, and the timeouts that agents suggest in `agents`.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
@@ -58,7 +58,7 @@ fn check_monitor_interval(doc: &Doc, resource: &RawResource, settings: &Settings
     }
 }
 
-/// A device cannot run longer than the fencing attempt that uses it.
+/// Warns if a device's `timeout` exceeds the Cluster's `fencing.timeout`, which limits the whole fencing attempt.
 fn check_device_timeouts(tree: &DocumentTree, report: &mut FindingReport) {
     let attempt_timeout = tree.fencing_timeout();
     for (doc, raw) in tree.devices() {

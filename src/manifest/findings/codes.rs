@@ -22,18 +22,19 @@ macro_rules! codes {
             pub fn severity(self) -> Severity {
                 match self { $(Self::$name => Severity::$severity,)* }
             }
-            /// Whether manifests with such a finding cannot even be planned. Findings about meaning or agents prevent a
-            /// cluster from running the manifests, but the wanted state is still clear enough for a plan.
-            pub fn hinders_planning(self) -> bool {
+            /// Whether such a finding also prevents computing a plan. Semantic errors and agent errors do not: a
+            /// cluster cannot run those manifests, but the desired state is still clear.
+            pub fn prevents_planning(self) -> bool {
                 !matches!(self as u16, 500..800 | 1007)
             }
             /// Whether the finding is about missing agents or their parameters.
             pub fn is_about_agents(self) -> bool {
                 matches!(self as u16, 600..700)
             }
-            /// Whether a comment in the file can waive the finding. Errors cannot be waived, because such manifests are
-            /// unreadable, meaningless or unsafe. The exceptions are errors that come from an agent's metadata,
-            /// because the metadata can be wrong, and a resource that is meant to wait for its node.
+            /// Whether a `# hafen: ignore[CODE]` comment can suppress the finding. Most errors cannot be waived,
+            /// because such manifests are unreadable, meaningless or unsafe. Errors based on agent metadata can,
+            /// because the metadata may be wrong. So can `DoesNotSurvive`, because a resource may be meant to wait for
+            /// its node.
             pub fn can_be_waived(self) -> bool {
                 match self.severity() {
                     Severity::Error => self.is_about_agents() || self == Self::DoesNotSurvive,
@@ -336,12 +337,12 @@ impl fmt::Display for Code {
     }
 }
 
-/// Finds a code by its text, such as `HA0302`. Upper and lower case are equal.
+/// Parses a finding code such as `HA0302`, ignoring case.
 pub fn parse_code(text: &str) -> Option<Code> {
     Code::ALL.iter().copied().find(|code| code.to_string().eq_ignore_ascii_case(text))
 }
 
-/// The output of `hafen explain CODE`. None: there is no such code.
+/// The output of `hafen explain CODE`. Returns `None` for an unknown code.
 pub fn explain(text: &str) -> Option<String> {
     let code = parse_code(text)?;
     let mut text = format!("{code} ({}): {}\n\n{}\n", code.severity(), code.title(), code.explanation());

@@ -7,7 +7,7 @@ use super::codes::Code;
 
 const EXAMPLES: &str = include_str!("../examples.txt");
 
-/// The wrong or the right example of a code.
+/// Whether an example in `hafen explain` shows the mistake or the corrected manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ExampleKind {
     Wrong,
@@ -21,7 +21,7 @@ pub struct Example<'a> {
     options: &'a str,
 }
 
-/// The example of a code.
+/// Looks up the wrong or the corrected example for a finding code in `examples.txt`.
 pub fn find(code: Code, kind: ExampleKind) -> Option<Example<'static>> {
     let label = match kind {
         ExampleKind::Wrong => "wrong",
@@ -44,13 +44,14 @@ impl Example<'_> {
             text += format!("    {line}").trim_end();
             text.push('\n');
         }
-        if let Some(times) = self.option("times") {
-            text += &format!("    # … {times} times, with other names\n");
+        if let Some(repeat_count) = self.option("times") {
+            text += &format!("    # … {repeat_count} times, with other names\n");
         }
         text
     }
 
-    /// The value of an option for the test; empty if the option has none.
+    /// The value of a test option, such as `times`, in the example's heading in `examples.txt`. Returns `None` if the
+    /// option is absent, and an empty string if it has no value.
     pub fn option(&self, name: &str) -> Option<&str> {
         let mut words = self.options.split_whitespace();
         words.by_ref().find(|word| *word == name)?;

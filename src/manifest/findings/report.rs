@@ -1,6 +1,6 @@
 //! Collects findings.
 //!
-//! Input → output: findings in any order → a list of limited length, ordered by file and place.
+//! Input → output: findings in any order → a list of limited length, ordered by file and position.
 //!
 //! Invariant: if an error was added, the list contains an error, however many findings were left out.
 
@@ -13,12 +13,12 @@ use hafen_model::git::files::{FileSkipReason, SkippedFile};
 use hafen_model::{Diagnostic, Severity};
 use std::collections::BTreeSet;
 
-/// The most findings in the result. Nobody reads more, and a completely wrong tree would give one finding for every
+/// The maximum number of findings that are returned. Completely wrong manifests would otherwise give one finding per
 /// line.
 pub const MAX_DIAGNOSTICS: usize = 1_000;
-/// The most findings to keep in memory while collecting. This is far more than the result can hold, so that the result
-/// has the first thousand by place.
-const MAX_COLLECTED: usize = 100_000;
+/// The maximum number of findings that are kept in memory while collecting. It is far above [`MAX_DIAGNOSTICS`],
+/// because the findings are sorted before the list is truncated.
+const MAX_COLLECTED_FINDINGS: usize = 100_000;
 
 pub struct FindingReport<'a> {
     purpose: Purpose,
@@ -28,8 +28,8 @@ pub struct FindingReport<'a> {
     has_errors: bool,
     waivers: Waivers,
     waived: Vec<Waived>,
-    /// How overlays moved values away from the place where they are written. [`SourceSpan::provenance_id`] refers to
-    /// these entries.
+    /// One entry for each variable substitution or patch that an overlay applied. [`SourceSpan::provenance_id`] refers
+    /// to these entries.
     provenances: Vec<Provenance>,
     /// The files that belong to a base of an overlay. Other clusters may use them too.
     base_files: BTreeSet<usize>,
@@ -50,23 +50,26 @@ impl<'a> FindingReport<'a> {
         }
     }
 
-    /// Stores how overlays moved values, so that findings can name the origin of a value.
+    /// Records which values come from overlay variables and patches, and which files belong to bases. Findings use this
+    /// to name the origin of a value.
     pub fn set_overlay_origins(&mut self, provenances: Vec<Provenance>, base_files: BTreeSet<usize>) {
         self.provenances = provenances;
         self.base_files = base_files;
     }
 
-    /// How an overlay moved this value here. None: the value is written here.
+    /// The overlay variable or patch that produced the value with this span. Returns `None` if the value is written
+    /// directly in its document.
     pub fn provenance(&self, span: SourceSpan) -> Option<&Provenance> {
         self.provenances.get((span.provenance_id as usize).checked_sub(1)?)
     }
 
-    /// From now on, findings that a waiver covers are collected separately.
+    /// Sets the waivers (`# hafen: ignore[…]` comments). Findings that are added later and match a waiver go to the
+    /// list of waived findings.
     pub fn set_waivers(&mut self, waivers: Waivers) {
         self.waivers = waivers;
     }
 
-    /// The reason of the waiver that would cover a finding at this place. The waiver then counts as used.
+    /// Looks for a waiver of this code that covers this span. If there is one, marks it as used and returns its reason.
     pub fn use_waiver(&mut self, code: Code, file: usize, span: SourceSpan) -> Option<String> {
         self.waivers.use_waiver(code, span.file_or(file), span.line)
     }
@@ -77,7 +80,7 @@ impl<'a> FindingReport<'a> {
     }
 
     /// Reports waivers that matched no finding. Waivers for findings about agents are reported only if agents were
-    /// checked. If the tree has errors, nothing is reported, because some checks did not run.
+    /// checked. If the manifests have errors, nothing is reported, because some checks did not run.
     pub fn report_unused_waivers(&mut self, agents_checked: bool) {
         if self.has_errors {
             return;
@@ -95,11 +98,11 @@ impl<'a> FindingReport<'a> {
         self.has_errors
     }
 
-    /// Adds a finding about a part of a file. The code decides the severity, but if manifests are only planned, some
-    /// errors become warnings.
+    /// Adds a finding at a span of a file. The code determines the severity, except that some errors become warnings
+    /// under [`Purpose::Plan`].
     pub fn add(&mut self, code: Code, file: usize, span: SourceSpan, message: impl Into<String>, help: Option<String>) {
         let file = span.file_or(file);
-        let mut reason = self.use_waiver(code, file, span);
+        let mut waiver_reason = self.use_waiver(code, file, span);
         let mut help = help;
         if let Some(provenance) = self.provenance(span).cloned() {
             let note = provenance.describe(|file, span| self.format_location(file, span));
@@ -107,14 +110,15 @@ impl<'a> FindingReport<'a> {
                 Some(help) => Some(format!("{help} ({note})")),
                 None => Some(note),
             };
-            // A waiver may also be at the place where the value is used.
-            reason = reason.or_else(|| self.waivers.use_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
+            // The value came from an overlay variable or patch, so also look for a waiver where the value is used.
+            waiver_reason = waiver_reason
+                .or_else(|| self.waivers.use_waiver(code, provenance.used_at.0, provenance.used_at.1.line));
         }
         let file = self.files.get(file).map_or(String::new(), |file| file.path.clone());
         let diagnostic = Diagnostic {
             code: code.to_string(),
             severity: match (self.purpose, code.severity()) {
-                (Purpose::Plan, Severity::Error) if !code.hinders_planning() => Severity::Warning,
+                (Purpose::Plan, Severity::Error) if !code.prevents_planning() => Severity::Warning,
                 (_, severity) => severity,
             },
             file,
@@ -125,21 +129,23 @@ impl<'a> FindingReport<'a> {
             message: message.into(),
             help,
         };
-        match reason {
+        match waiver_reason {
             None => self.push(diagnostic),
-            Some(reason) if self.waived.len() < MAX_DIAGNOSTICS => self.waived.push(Waived { diagnostic, reason }),
+            Some(waiver_reason) if self.waived.len() < MAX_DIAGNOSTICS => {
+                self.waived.push(Waived { diagnostic, reason: waiver_reason })
+            }
             // The list of waived findings is full. Drop the finding: it is still waived.
             Some(_) => {}
         }
     }
 
-    /// A place as text, for messages that mention a second place.
+    /// Formats a span as `PATH:LINE:COLUMN`, for messages that mention a second source location.
     pub fn format_location(&self, file: usize, span: SourceSpan) -> String {
         let path = self.files.get(span.file_or(file)).map_or("?", |file| file.path.as_str());
         format!("{path}:{}:{}", span.line, span.column)
     }
 
-    /// Adds a finding about the tree as a whole.
+    /// Adds a finding about the manifests as a whole, without a file or line.
     pub fn add_global(&mut self, code: Code, message: impl Into<String>, help: Option<String>) {
         self.add(code, usize::MAX, SourceSpan::default(), message, help);
     }
@@ -157,21 +163,22 @@ impl<'a> FindingReport<'a> {
 
     fn push(&mut self, diagnostic: Diagnostic) {
         self.has_errors |= diagnostic.severity == Severity::Error;
-        if self.diagnostics.len() < MAX_COLLECTED {
+        if self.diagnostics.len() < MAX_COLLECTED_FINDINGS {
             self.diagnostics.push(diagnostic);
         } else {
             self.omitted_count += 1;
         }
     }
 
-    /// The findings, and the waived findings.
+    /// Returns the findings and, separately, the waived findings. Both lists are sorted, deduplicated and limited in
+    /// length.
     pub fn finish(mut self) -> (Vec<Diagnostic>, Vec<Waived>) {
         self.diagnostics.sort_by_cached_key(sort_key);
         self.diagnostics.dedup();
         self.waived.sort_by_cached_key(|waived| sort_key(&waived.diagnostic));
         self.waived.dedup();
         if self.diagnostics.len() > MAX_DIAGNOSTICS {
-            // Errors first. The sort is stable, so findings of the same severity stay ordered by place.
+            // Errors first. The sort is stable, so findings of the same severity stay ordered by position.
             self.diagnostics.sort_by_key(|diagnostic| diagnostic.severity);
             self.omitted_count += self.diagnostics.len() - MAX_DIAGNOSTICS;
             self.diagnostics.truncate(MAX_DIAGNOSTICS);
@@ -186,7 +193,7 @@ impl<'a> FindingReport<'a> {
     }
 }
 
-/// A finding about a whole file. With an empty path it is about the whole tree.
+/// A finding about a whole file. With an empty path it is about the manifests as a whole.
 fn diagnostic_without_span(code: Code, path: &str, message: String, help: &str) -> Diagnostic {
     Diagnostic {
         code: code.to_string(),
@@ -201,8 +208,8 @@ fn diagnostic_without_span(code: Code, path: &str, message: String, help: &str) 
     }
 }
 
-/// Orders findings by their place, then by severity, code and message.
+/// Orders findings by file and position, then by severity, code and message.
 fn sort_key(diagnostic: &Diagnostic) -> impl Ord + use<> {
-    let place = (diagnostic.file.clone(), diagnostic.line, diagnostic.column);
-    (place, diagnostic.severity, diagnostic.code.clone(), diagnostic.message.clone())
+    let location = (diagnostic.file.clone(), diagnostic.line, diagnostic.column);
+    (location, diagnostic.severity, diagnostic.code.clone(), diagnostic.message.clone())
 }

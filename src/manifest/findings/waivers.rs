@@ -3,14 +3,16 @@
 //!
 //! Input → output: the text of the files and their documents → [`Waivers`]. The report looks up every finding in it.
 //!
-//! Where a waiver applies: after other text, to that line. Alone on its line, to the field or list item that begins on
-//! the next line, with everything below it. Above the first line of a document, to the whole document.
+//! A waiver at the end of a line applies to that line. A waiver on its own line applies to the field or list item that
+//! begins on the next line, including its children. A waiver above the first line of a document applies to the whole
+//! document.
 //!
 //! Invariants: a waiver without a reason, with an unknown code or for a code that cannot be waived has no effect and is
-//! itself a finding. So is a waiver that matches no finding. Findings that make a tree unreadable or unsafe cannot be
-//! waived ([`Code::can_be_waived`]).
+//! itself a finding. So is a waiver that matches no finding. Findings that make the manifests unreadable or unsafe
+//! cannot be waived ([`Code::can_be_waived`]).
 //!
-//! Deliberately absent: waivers for whole trees. The user decides about `--deny-warnings`, not a file.
+//! Deliberately absent: waivers that apply to all files. Only the user decides whether warnings fail a check
+//! (`--deny-warnings`).
 
 use super::codes::{self, Code};
 use super::did_you_mean;
@@ -21,11 +23,11 @@ use hafen_model::text::suggest;
 use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
-/// The first word of such a comment, after `#` and spaces.
+/// The first word of a waiver comment, after `#` and spaces.
 const COMMENT_PREFIX: &str = "hafen:";
 const IGNORE_KEYWORD: &str = "ignore";
 const SYNTAX_HELP: &str = "write `# hafen: ignore[CODE] reason`";
-/// The most waivers in one file. Each finding is compared with all waivers of its file.
+/// The maximum number of waivers in one file. Each finding is compared with all waivers of its file.
 const MAX_WAIVERS: usize = 1_000;
 
 /// The waivers of all files.
@@ -37,7 +39,7 @@ pub struct Waivers {
 struct Waiver {
     code: Code,
     reason: String,
-    /// The place of the waiver's code.
+    /// The source span of the waiver's code.
     code_span: SourceSpan,
     /// The lines to which the waiver applies.
     lines: RangeInclusive<u32>,
@@ -45,27 +47,27 @@ struct Waiver {
 }
 
 impl Waivers {
-    /// The reason of the waiver that covers this finding. None: no waiver covers it.
+    /// Looks for a waiver of this code that covers this line. If there is one, marks it as used and returns its reason.
     pub fn use_waiver(&mut self, code: Code, file: usize, line: u32) -> Option<String> {
-        let mut matching = self
+        let mut matching_waivers = self
             .by_file
             .get_mut(&file)?
             .iter_mut()
             .filter(|waiver| waiver.code == code && waiver.lines.contains(&line) && code.can_be_waived());
-        let first = matching.next()?;
+        let first = matching_waivers.next()?;
         first.is_used = true;
         Some(first.reason.clone())
     }
 
-    /// The places and codes of waivers that matched no finding.
+    /// The source spans and codes of waivers that matched no finding.
     pub fn unused(&self) -> Vec<(usize, SourceSpan, Code)> {
-        let mut unused = Vec::new();
+        let mut unused_waivers = Vec::new();
         for (file, waivers) in &self.by_file {
             for waiver in waivers.iter().filter(|waiver| !waiver.is_used) {
-                unused.push((*file, waiver.code_span, waiver.code));
+                unused_waivers.push((*file, waiver.code_span, waiver.code));
             }
         }
-        unused
+        unused_waivers
     }
 }
 
@@ -99,21 +101,21 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
     let mut waivers = Vec::new();
     for (line_index, line) in lines.iter().enumerate() {
         let Some(comment_offset) = comment_offset_in(line) else { continue };
-        let before = &line[..comment_offset];
+        let text_before_comment = &line[..comment_offset];
         let line_number = line_index as u32 + 1;
-        let column = before.chars().count() as u32 + 1;
+        let column = text_before_comment.chars().count() as u32 + 1;
         if roots.iter().any(|root| is_within_scalar(root, line_number, column)) {
             continue;
         }
         let rest = line[comment_offset + 1..].trim_start();
         let text_column = column + (line[comment_offset..].chars().count() - rest.chars().count()) as u32;
         let comment = WaiverComment { file, text: rest, line: line_number, column: text_column };
-        let covered = if before.trim().is_empty() {
+        let waived_lines = if text_before_comment.trim().is_empty() {
             covered_lines(&lines, line_number, roots)
         } else {
             line_number..=line_number
         };
-        for waiver in comment.parse(&covered, report) {
+        for waiver in comment.parse(&waived_lines, report) {
             if waivers.len() < MAX_WAIVERS {
                 waivers.push(waiver);
             } else {
@@ -146,7 +148,7 @@ struct WaiverComment<'a> {
 }
 
 impl WaiverComment<'_> {
-    /// The place of these bytes of the text.
+    /// Converts a byte range of the comment's text to a span in the file.
     fn span(&self, bytes: Range<usize>) -> SourceSpan {
         let start = self.column as usize + self.text[..bytes.start].chars().count();
         SourceSpan::in_line(self.line as usize, start..start + self.text[bytes].chars().count())
@@ -217,7 +219,8 @@ impl WaiverComment<'_> {
     }
 }
 
-/// The lines to which a waiver applies that is alone on its line: the field, item or document that begins below it.
+/// The lines covered by a waiver that stands on its own line. These are the lines of the field, list item or document
+/// that begins below the waiver.
 fn covered_lines(lines: &[&str], comment_line: u32, roots: &[&YamlNode]) -> RangeInclusive<u32> {
     let mut first_line = comment_line + 1;
     for line in lines.iter().skip(comment_line as usize) {
@@ -254,8 +257,8 @@ fn end_of_node_starting_at(node: &YamlNode, line: u32) -> Option<u32> {
     }
 }
 
-/// The last line with text of this node. The parser's own end of a list or map cannot be used, because it is where the
-/// next value begins.
+/// The last line that holds content of this node. The parser's span of a list or map is too long for this: it ends
+/// where the next value begins.
 fn last_line(node: &YamlNode) -> u32 {
     let span = node.span;
     let scalar_end_line =
@@ -269,7 +272,7 @@ fn last_line(node: &YamlNode) -> u32 {
     }
 }
 
-/// Whether a place is inside a text. There `#` does not begin a comment.
+/// Whether a position is inside a YAML scalar, where `#` does not begin a comment.
 fn is_within_scalar(node: &YamlNode, line: u32, column: u32) -> bool {
     match &node.value {
         YamlValue::Scalar(_) => span_contains(node.span, line, column),

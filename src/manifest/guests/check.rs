@@ -1,4 +1,4 @@
-//! Finds the faults of VirtualMachine documents, and of the images that they use.
+//! Checks VirtualMachine documents, and the disk images that they use.
 
 use super::domain::MAX_DISKS;
 use super::{GuestDocument, disk_storage};
@@ -14,19 +14,20 @@ use hafen_model::{DiskId, Kind};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// The name of a disk is its serial number, which has 20 characters at most.
+/// The maximum length of a disk's name. The name becomes the disk's serial number, which has at most 20 characters.
 const MAX_DISK_NAME_LEN: usize = 20;
-/// Keeps the names of volumes, and the paths of libvirt's sockets, within their limits.
+/// The maximum length of a guest's name. The name is part of LVM volume names and of libvirt's socket paths, and both
+/// have length limits.
 const MAX_GUEST_NAME_LEN: usize = 63;
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     for (doc, raw) in tree.clusters() {
         check_images(doc, raw, report);
     }
-    let mut first_uses = BTreeMap::new();
+    let mut first_use_locations = BTreeMap::new();
     for (doc, raw) in tree.guests() {
         let guest = GuestDocument::from_tree(tree, &doc.name, raw);
-        GuestChecker { tree, doc, guest, first_uses: &mut first_uses, report }.check_guest(topology);
+        GuestChecker { tree, doc, guest, first_use_locations: &mut first_use_locations, report }.check_guest(topology);
     }
     for (doc, _) in tree.resources().filter(|(_, raw)| raw.agent == GUEST_AGENT) {
         if tree.find(Kind::VirtualMachine, &doc.name).is_none() {
@@ -46,8 +47,8 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
     }
 }
 
-/// Whether a text consists of groups of hex digits with these lengths.
-fn is_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
+/// Whether a string consists of groups of hex digits with these lengths.
+fn is_grouped_hex(text: &str, separator: char, group_lengths: &[usize]) -> bool {
     text.split(separator).map(str::len).eq(group_lengths.iter().copied())
         && text.chars().all(|c| c == separator || c.is_ascii_hexdigit())
 }
@@ -64,7 +65,7 @@ fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
             let help = "begin it with `https://`, or write `file`".to_owned();
             report.add(Code::BadUrl, doc.file, span, "this is no web address", Some(help));
         }
-        if !is_hex(&image.sha256.0, ' ', &[64]) {
+        if !is_grouped_hex(&image.sha256.0, ' ', &[64]) {
             let span = doc.span(&["images", name, "sha256"]);
             let help = "write the 64 digits that `sha256sum` prints".to_owned();
             report.add(Code::WrongType, doc.file, span, "this is no SHA-256", Some(help));
@@ -74,14 +75,14 @@ fn check_images(doc: &Doc, raw: &RawCluster, report: &mut FindingReport) {
 
 /// An identifier that only one guest may have.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum UniqueId {
+enum ExclusiveGuestId {
     Uuid(String),
     Mac(String),
     Device(String),
     Disk(DiskId),
 }
 
-impl fmt::Display for UniqueId {
+impl fmt::Display for ExclusiveGuestId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Uuid(uuid) => write!(f, "the UUID {uuid}"),
@@ -96,8 +97,8 @@ struct GuestChecker<'a, 'r> {
     tree: &'a DocumentTree,
     doc: &'a Doc,
     guest: GuestDocument<'a>,
-    /// The first place of each UUID, MAC and disk.
-    first_uses: &'a mut BTreeMap<UniqueId, String>,
+    /// The source location (`PATH:LINE:COLUMN`) at which each UUID, MAC address and disk was first used.
+    first_use_locations: &'a mut BTreeMap<ExclusiveGuestId, String>,
     report: &'a mut FindingReport<'r>,
 }
 
@@ -116,18 +117,18 @@ impl GuestChecker<'_, '_> {
             let message = format!("the Clone `{clone}` would run this guest more than once");
             self.add(Code::WrongReference, doc.name_span(), message, "write one VirtualMachine for each copy");
         }
-        if !is_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
+        if !is_grouped_hex(&guest.uuid(), '-', &[8, 4, 4, 4, 12]) {
             self.add(Code::WrongType, doc.span(&["uuid"]), "this is no UUID", "write what `virsh domuuid NAME` prints");
         }
-        self.check_unique(UniqueId::Uuid(guest.uuid()), doc.span(&["uuid"]));
+        self.check_unique(ExclusiveGuestId::Uuid(guest.uuid()), doc.span(&["uuid"]));
         for (index, (_, mac)) in guest.networks().enumerate() {
             let span = doc.span(&["networks", &index.to_string(), "mac"]);
-            if !is_hex(&mac, ':', &[2; 6])
+            if !is_grouped_hex(&mac, ':', &[2; 6])
                 || u8::from_str_radix(&mac[..2], 16).is_ok_and(|first_octet| first_octet & 1 == 1)
             {
                 self.add(Code::WrongType, span, "this is no MAC of a card", "write one such as \"52:54:00:12:34:56\"");
             }
-            self.check_unique(UniqueId::Mac(mac), span);
+            self.check_unique(ExclusiveGuestId::Mac(mac), span);
         }
         for (index, name) in guest.raw.cdrom.iter().flatten().enumerate() {
             self.check_image(name, doc.span(&["cdrom", &index.to_string()]));
@@ -157,9 +158,9 @@ impl GuestChecker<'_, '_> {
         for (name, id, disk) in disks {
             let span = doc.key_span(&["disks", name]);
             match &disk.location {
-                DiskLocation::Device(path) => self.check_unique(UniqueId::Device(path.clone()), span),
+                DiskLocation::Device(path) => self.check_unique(ExclusiveGuestId::Device(path.clone()), span),
                 DiskLocation::Folder(_) | DiskLocation::Volume { .. } | DiskLocation::Rbd(_) => {
-                    self.check_unique(UniqueId::Disk(id), span)
+                    self.check_unique(ExclusiveGuestId::Disk(id), span)
                 }
             }
             if disk.location.is_drbd_pair() && !fencing_enabled {
@@ -243,12 +244,12 @@ impl GuestChecker<'_, '_> {
         self.add(Code::UnknownImage, span, format!("there is no image `{name}`"), help);
     }
 
-    fn check_unique(&mut self, id: UniqueId, span: SourceSpan) {
-        if let Some(first_location) = self.first_uses.get(&id) {
+    fn check_unique(&mut self, id: ExclusiveGuestId, span: SourceSpan) {
+        if let Some(first_location) = self.first_use_locations.get(&id) {
             let message = format!("{id} is used at {first_location} too");
             self.add(Code::DuplicateGuestId, span, message, "change one");
         } else {
-            self.first_uses.insert(id, self.report.format_location(self.doc.file, span));
+            self.first_use_locations.insert(id, self.report.format_location(self.doc.file, span));
         }
     }
 }

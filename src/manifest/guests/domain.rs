@@ -1,11 +1,11 @@
-//! The domain XML of a guest, from the fields of its document.
+//! Generates the libvirt domain XML of a guest from its VirtualMachine document.
 
 use super::GuestDocument;
 use crate::schema::guest::{Driver, Firmware, Hardware};
 use hafen_model::spec::guest::{DiskLocation, cloud_init_seed_path};
 use quick_xml::escape::escape;
 
-/// The most disks of a guest: their drives get the letters `a` to `t`, and CD-ROMs get the rest.
+/// The maximum number of disks of a guest: their drives get the letters `a` to `t`, and CD-ROMs get the rest.
 pub(super) const MAX_DISKS: usize = 20;
 
 pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
@@ -41,10 +41,11 @@ pub(super) fn domain_xml(guest: &GuestDocument<'_>) -> String {
 }
 
 fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
-    let (prefix, bus) = if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
+    let (device_prefix, bus) =
+        if guest.raw.hardware == Some(Hardware::Standard) { ("sd", "sata") } else { ("vd", "virtio") };
 
     let mut drives = Vec::new();
-    for ((name, id, disk), letter) in guest.disks().into_iter().zip('a'..) {
+    for ((name, id, disk), drive_letter) in guest.disks().into_iter().zip('a'..) {
         let path = escape(disk.location.source_path(&id)).into_owned();
         let (kind, source) = match disk.location {
             DiskLocation::Rbd(_) => (
@@ -54,22 +55,23 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
             _ if path.starts_with("/dev/") => ("block", format!("<source dev='{path}'/>")),
             _ => ("file", format!("<source file='{path}'/>")),
         };
-        // Always raw: a guest could write the header of another format, and name a file of the host in it.
+        // Always declare the disk format as raw. Otherwise a guest could write a qcow2 header that names a host file as
+        // its backing file, and so read that file.
         drives.push(format!(
             "<disk type='{kind}' device='disk'><driver name='qemu' type='raw' cache='none' error_policy='report'/>\
-             {source}<target dev='{prefix}{letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
+             {source}<target dev='{device_prefix}{drive_letter}' bus='{bus}'/><serial>{}</serial>{}</disk>",
             escape(name),
             if name == "root" { "<boot order='1'/>" } else { "" },
         ));
     }
-    let seed = guest.raw.cloud_init.as_ref().map(|_| cloud_init_seed_path(guest.name));
-    let media = guest.cdroms().into_iter().map(|image| image.path()).chain(seed);
-    for (path, letter) in media.zip('u'..) {
+    let cloud_init_seed = guest.raw.cloud_init.as_ref().map(|_| cloud_init_seed_path(guest.name));
+    let cdrom_paths = guest.cdroms().into_iter().map(|image| image.path()).chain(cloud_init_seed);
+    for (path, drive_letter) in cdrom_paths.zip('u'..) {
         drives.push(format!(
             "<disk type='file' device='cdrom'><driver name='qemu' type='raw'/><source file='{}'/>\
-             <target dev='sd{letter}' bus='sata'/><readonly/>{}</disk>",
+             <target dev='sd{drive_letter}' bus='sata'/><readonly/>{}</disk>",
             escape(path),
-            if letter == 'u' { "<boot order='2'/>" } else { "" },
+            if drive_letter == 'u' { "<boot order='2'/>" } else { "" },
         ));
     }
     drives
@@ -77,7 +79,7 @@ fn drive_elements(guest: &GuestDocument<'_>) -> Vec<String> {
 
 fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
     let model = if guest.raw.hardware == Some(Hardware::Standard) { "e1000e" } else { "virtio" };
-    let cards = guest.networks().map(|(card, mac)| {
+    let interface_elements = guest.networks().map(|(card, mac)| {
         let vlan = card.vlan.map(|id| format!("<vlan><tag id='{id}'/></vlan>")).unwrap_or_default();
         format!(
             "<interface type='bridge'><source bridge='{}'/><mac address='{}'/>{vlan}<model type='{model}'/></interface>",
@@ -97,7 +99,7 @@ fn other_device_elements(guest: &GuestDocument<'_>) -> Vec<String> {
         "<panic model='isa'/>",
         "<memballoon model='none'/>",
     ];
-    let mut devices: Vec<String> = cards.collect();
+    let mut devices: Vec<String> = interface_elements.collect();
     devices.extend(standard_devices.map(str::to_owned));
     if guest.raw.tpm == Some(true) {
         devices.push(tpm.to_owned());

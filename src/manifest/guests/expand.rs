@@ -1,7 +1,7 @@
 //! Expands a VirtualMachine into a Resource with its files, and a Location if its disks are on certain nodes.
 //!
-//! Copied fields keep their places, and all others have the place of the name, so that findings point into the
-//! document.
+//! Fields that are copied from the VirtualMachine keep their source spans. Generated fields get the span of its name.
+//! So all findings point into the VirtualMachine document.
 
 use super::{GuestDocument, domain};
 use crate::generated::{new_document, roots_of_kind};
@@ -16,7 +16,7 @@ use serde_json::json;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// The fields that the Resource takes as they are written.
+/// The fields of a VirtualMachine that are copied unchanged into the generated Resource.
 const COPIED_FIELDS: [&str; 14] = [
     "operations",
     "failure",
@@ -33,16 +33,18 @@ const COPIED_FIELDS: [&str; 14] = [
     "utilization",
     "secrets",
 ];
-/// What QEMU needs beside the guest's memory, in MiB.
+/// The memory overhead of QEMU for each guest, in MiB.
 const QEMU_OVERHEAD_MIB: u64 = 128;
-/// How long a stop may take after the guest's time to shut down is over.
+/// The time for a forced power-off. It is added to the guest's `shutdownTimeout` to get the timeout of the stop
+/// operation.
 const POWER_OFF_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What the other documents mean for all guests.
+/// Facts from the Cluster, Node and FencingDevice documents that affect how every VirtualMachine is expanded.
 struct GuestExpansionContext {
     nodes: BTreeSet<String>,
     has_memory_capacity: bool,
-    /// Without a quorum a guest may keep running, because only a device proves its node off.
+    /// Whether guests default to `quorumLoss: Freeze`, and so keep running without quorum. True if the Cluster sets no
+    /// `quorumLoss` and there is no watchdog device, which would require guests to stop.
     freezes_by_default: bool,
 }
 
@@ -63,8 +65,8 @@ fn sets_quorum_loss(cluster: &RawCluster) -> bool {
     cluster.quorum_loss.is_some() || cluster.defaults.as_ref().is_some_and(|defaults| defaults.quorum_loss.is_some())
 }
 
-/// The documents that the guests among these documents imply. A document that already exists, as in the output of
-/// `hafen render`, is not generated again.
+/// Generates the Resource, and the Location if one is needed, for each VirtualMachine. Documents that already exist, as
+/// in the output of `hafen render`, are not generated again.
 pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)> {
     let guests = roots_of_kind(documents, Kind::VirtualMachine);
     if guests.is_empty() {
@@ -74,7 +76,8 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
     let cluster_name = cluster_root.and_then(YamlNode::name).unwrap_or_default();
     let cluster: Option<RawCluster> = cluster_root.and_then(parse_spec);
     let context = GuestExpansionContext::new(documents, cluster.as_ref());
-    let existing: BTreeSet<_> = documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
+    let existing_documents: BTreeSet<_> =
+        documents.iter().map(|(_, document)| document_identity(&document.root)).collect();
     let mut generated = Vec::new();
     let mut seen_names = BTreeSet::new();
     for (file, root) in guests {
@@ -88,11 +91,12 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
             new_documents.push(resource_document(root, &guest, &context));
             new_documents.extend(location_document(root.name_span(), &guest, &context));
         } else {
-            // The document gets its own findings. This placeholder keeps references to its name valid.
+            // The VirtualMachine is malformed, which the schema check reports. Generate a placeholder Resource, so that
+            // references to its name stay valid.
             new_documents.push(new_document(Kind::Resource, name, &json!({ "agent": GUEST_AGENT }), root.name_span()));
         }
         for document in new_documents {
-            if !existing.contains(&document_identity(&document.root)) {
+            if !existing_documents.contains(&document_identity(&document.root)) {
                 generated.push((file, document));
             }
         }
@@ -100,7 +104,8 @@ pub fn expand(documents: &[(usize, YamlDocument)]) -> Vec<(usize, YamlDocument)>
     generated
 }
 
-/// A document of the same name with another agent or resource is a duplicate, and gets its finding.
+/// The key that decides whether a generated document already exists: kind, name, agent and resource. A document with
+/// the same name but another agent or resource does not match, and is later reported as a duplicate name.
 fn document_identity(root: &YamlNode) -> [Option<&str>; 4] {
     [root.str_at(&["kind"]), root.name(), root.str_at(&["spec", "agent"]), root.str_at(&["spec", "resource"])]
 }
@@ -109,7 +114,7 @@ fn parse_spec<T: serde::de::DeserializeOwned>(root: &YamlNode) -> Option<T> {
     serde_json::from_value(to_json(root.get("spec")?)).ok()
 }
 
-/// The Resource that runs the guest whose document has this root.
+/// Generates the Resource that runs a guest. `root` is the root node of the guest's VirtualMachine document.
 fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &GuestExpansionContext) -> YamlDocument {
     let raw = guest.raw;
     let domain = domain_path(guest.name);
@@ -153,8 +158,11 @@ fn resource_document(root: &YamlNode, guest: &GuestDocument<'_>, context: &Guest
     if let Some(original) = root.get("spec")
         && let Some(generated) = resource.root.get_path_mut(&["spec"])
     {
-        let copied = original.entries().iter().filter(|entry| COPIED_FIELDS.contains(&entry.key.text.as_str()));
-        merge_overrides(generated, &YamlNode { span: original.span, value: YamlValue::Map(copied.cloned().collect()) });
+        let copied_fields = original.entries().iter().filter(|entry| COPIED_FIELDS.contains(&entry.key.text.as_str()));
+        merge_overrides(
+            generated,
+            &YamlNode { span: original.span, value: YamlValue::Map(copied_fields.cloned().collect()) },
+        );
     }
     resource
 }
@@ -166,7 +174,7 @@ fn location_document(
     context: &GuestExpansionContext,
 ) -> Option<YamlDocument> {
     let nodes = guest.eligible_nodes()?;
-    // Without a common node, or with an unknown one, the guest gets a finding of its own.
+    // Generate no Location if the volumes share no node or name an unknown node. `guests::check` reports both cases.
     if nodes.is_empty() || !nodes.iter().all(|node| context.nodes.contains(node.as_str())) {
         return None;
     }

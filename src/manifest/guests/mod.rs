@@ -1,5 +1,5 @@
-//! VirtualMachine documents: what they expand to (`expand`), their domain (`domain`), their faults (`check`), and the
-//! [`GuestSpecs`] of the spec.
+//! Handles VirtualMachine documents. `expand` generates their Resources, `domain` their libvirt XML, and `check`
+//! validates them. This file converts them to [`GuestSpecs`].
 
 pub mod check;
 mod domain;
@@ -17,7 +17,7 @@ use std::time::Duration;
 
 const DEFAULT_SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// One document with what it needs of the Cluster.
+/// A VirtualMachine document, together with the Cluster document that provides its images and the cluster name.
 #[derive(Clone, Copy)]
 struct GuestDocument<'a> {
     name: &'a str,
@@ -39,23 +39,32 @@ impl<'a> GuestDocument<'a> {
 
     fn uuid(&self) -> String {
         self.raw.uuid.as_ref().map(|uuid| uuid.to_ascii_lowercase()).unwrap_or_else(|| {
-            let hex = self.derive_digest("uuid");
-            format!("{}-{}-8{}-8{}-{}", &hex[..8], &hex[8..12], &hex[13..16], &hex[17..20], &hex[20..32])
+            let digest_hex = self.derive_digest("uuid");
+            format!(
+                "{}-{}-8{}-8{}-{}",
+                &digest_hex[..8],
+                &digest_hex[8..12],
+                &digest_hex[13..16],
+                &digest_hex[17..20],
+                &digest_hex[20..32]
+            )
         })
     }
 
-    /// The cards with their addresses. A card keeps its address if cards in other bridges come or go.
+    /// The network cards, each with its MAC address. A generated MAC address does not change when cards on other
+    /// bridges are added or removed.
     fn networks(&self) -> impl Iterator<Item = (&'a RawNetwork, String)> {
         let cards = self.raw.networks.as_deref().unwrap_or_default();
         cards.iter().enumerate().map(|(index, card)| {
             let index_on_bridge = cards[..index].iter().filter(|other| other.bridge == card.bridge).count();
-            let hex = self.derive_digest(&format!("{}/{index_on_bridge}", card.bridge.0));
-            let derived_mac = format!("52:54:{}:{}:{}:{}", &hex[..2], &hex[2..4], &hex[4..6], &hex[6..8]);
+            let digest_hex = self.derive_digest(&format!("{}/{index_on_bridge}", card.bridge.0));
+            let derived_mac =
+                format!("52:54:{}:{}:{}:{}", &digest_hex[..2], &digest_hex[2..4], &digest_hex[4..6], &digest_hex[6..8]);
             (card, card.mac.as_ref().map_or(derived_mac, |mac| mac.0.to_ascii_lowercase()))
         })
     }
 
-    /// The disks that have a valid location, `root` first.
+    /// The disks that name exactly one kind of storage. The boot disk, named `root`, comes first.
     fn disks(&self) -> Vec<(&'a str, DiskId, GuestDisk)> {
         let mut disks = Vec::new();
         for (name, raw) in self.raw.disks.iter().flatten() {
@@ -77,7 +86,7 @@ impl<'a> GuestDocument<'a> {
         self.raw.cdrom.iter().flatten().filter_map(|name| self.image(name)).collect()
     }
 
-    /// The directory of the first disk that is stored in one.
+    /// The `folder` of the first disk that has one. The guest's TPM state and UEFI variables are stored there too.
     fn first_disk_dir(&self) -> Option<String> {
         self.disks().into_iter().find_map(|(.., disk)| match disk.location {
             DiskLocation::Folder(dir) => Some(dir),
@@ -85,7 +94,8 @@ impl<'a> GuestDocument<'a> {
         })
     }
 
-    /// The nodes that have all its volumes. None: it has no volumes.
+    /// The nodes that have all LVM volumes of the guest. Returns `None` if the guest has no volumes, so that its disks
+    /// do not restrict placement.
     fn eligible_nodes(&self) -> Option<Vec<NodeId>> {
         let disks = self.disks();
         let mut node_lists = disks.iter().map(|(.., disk)| disk.location.nodes()).filter(|nodes| !nodes.is_empty());
@@ -100,7 +110,7 @@ impl<'a> GuestDocument<'a> {
         self.raw.shutdown_timeout.map_or(DEFAULT_SHUTDOWN_TIMEOUT, |time| time.0)
     }
 
-    /// The guest as the spec has it.
+    /// Converts the document to the model's [`Guest`], with defaults filled in.
     fn to_guest(self, files: &FileSets) -> Guest {
         Guest {
             uuid: self.uuid(),
@@ -120,8 +130,8 @@ impl<'a> GuestDocument<'a> {
     /// The text of the template for the domain XML.
     fn domain_template<'f>(&self, files: &'f FileSets) -> Option<&'f str> {
         let domain_path = domain_path(self.name);
-        let set = files.of_resource(&ResourceId::from(self.name))?;
-        let (_, source) = set.files().find(|(path, _)| **path == domain_path)?;
+        let file_set = files.of_resource(&ResourceId::from(self.name))?;
+        let (_, source) = file_set.files().find(|(path, _)| **path == domain_path)?;
         files.templates.get(&source.template).map(String::as_str)
     }
 }
@@ -138,7 +148,7 @@ fn disk_storage(raw: &RawDisk) -> Option<DiskLocation> {
     if locations.len() == 1 { locations.pop() } else { None }
 }
 
-/// The guests of a tree without errors.
+/// Converts all VirtualMachine documents to the model. The manifests must have no errors.
 pub(super) fn resolve(tree: &DocumentTree, files: &FileSets) -> GuestSpecs {
     let mut specs = GuestSpecs::default();
     for (doc, raw) in tree.guests() {

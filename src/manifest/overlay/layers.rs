@@ -3,9 +3,9 @@
 //! Input → output: the files and the Overlay documents in them → [`OverlayLayer`]s, each after its bases. Findings:
 //! bases that do not exist, that form a cycle, that are nested too deep, or that are used twice.
 //!
-//! Invariants: every file belongs to exactly one layer, that of the innermost base directory above it. Files outside
-//! all bases belong to the cluster itself. The order of the layers and of their files is the same from whichever
-//! directory the paths are counted.
+//! Invariants: every file belongs to exactly one layer, that of the innermost base directory that contains it. Files
+//! outside all bases belong to the cluster itself. The order of layers and files does not depend on which directory the
+//! paths are relative to.
 //!
 //! Deliberately absent: reading directories. [`with_bases`] asks its caller for the files of a base.
 
@@ -17,35 +17,35 @@ use crate::yaml::tree::{SourceSpan, YamlDocument, YamlNode};
 use hafen_model::Kind;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest chain of bases. Two or three are enough in practice.
+/// The maximum nesting depth of overlay bases (a base of a base, and so on). Two or three are enough in practice.
 const MAX_BASE_DEPTH: usize = 8;
-/// The most bases of one cluster.
+/// The maximum total number of base directories that the overlays of one cluster may use.
 const MAX_BASES: usize = 32;
 
-/// One directory, with its overlay if it has one.
+/// One directory of manifests (a base, or the cluster's own directory), with its Overlay document if it has one.
 #[derive(Default)]
 pub(super) struct OverlayLayer {
     pub overlay: Option<usize>,
     pub documents: Vec<(usize, YamlDocument)>,
-    /// The layers that are its bases. They come earlier in the list.
+    /// The indexes of the layers that this layer uses as bases. They come earlier in the list of layers.
     pub bases: Vec<usize>,
 }
 
-/// Adds the files of all bases that these files refer to, and of the bases of those. `read_dir` returns the files of a
-/// directory, or none if the directory does not exist. It gets the directory's path relative to the same directory as
-/// the paths of `files`; the path begins with `..` if the base is outside that directory.
+/// Adds the files of all base directories that the Overlays in `files` name, recursively. `read_dir` returns the files
+/// of one directory, or an empty list if it does not exist. Its argument is relative to the same root as the paths in
+/// `files`, and begins with `..` for a base outside that root.
 pub fn with_bases<E>(
     mut files: Vec<SourceFile>,
     mut read_dir: impl FnMut(&str) -> Result<Vec<SourceFile>, E>,
 ) -> Result<Vec<SourceFile>, E> {
-    let mut requested = BTreeSet::new();
+    let mut requested_dirs = BTreeSet::new();
     let mut scanned_count = 0;
     while scanned_count < files.len() {
         let base_dirs: Vec<String> = files[scanned_count..].iter().flat_map(base_dirs_in).collect();
         scanned_count = files.len();
         let mut known_paths: BTreeSet<String> = files.iter().map(|file| file.path.clone()).collect();
         for dir in base_dirs {
-            if requested.len() < MAX_BASES && requested.insert(dir.clone()) {
+            if requested_dirs.len() < MAX_BASES && requested_dirs.insert(dir.clone()) {
                 files.extend(read_dir(&dir)?.into_iter().filter(|file| known_paths.insert(file.path.clone())));
             }
         }
@@ -53,28 +53,31 @@ pub fn with_bases<E>(
     Ok(files)
 }
 
-/// The directories of the clusters, if the tree contains several: the directories of overlays that are no base of
-/// another overlay. Empty if the files belong to one cluster. Also empty if the answer is unclear, because one of these
-/// directories is inside another, or because no cluster uses some file.
+/// The directory of each cluster, if the files describe several clusters. A cluster's directory has an Overlay and is
+/// not the base of another Overlay. The result is empty for a single cluster. It is also empty if such directories are
+/// nested, or if some file belongs to no cluster.
 pub fn cluster_dirs(files: &[SourceFile]) -> Vec<String> {
     let bases: BTreeSet<String> = files.iter().flat_map(base_dirs_in).collect();
     let mut own_files = Vec::new();
-    let mut top_dirs = BTreeSet::new();
+    let mut cluster_directories = BTreeSet::new();
     for file in files {
         if bases.iter().any(|base| dir_contains(base, &file.path)) {
             continue;
         }
         own_files.push(file);
         if !overlays_in(file).is_empty() {
-            top_dirs.insert(parent_dir(&file.path));
+            cluster_directories.insert(parent_dir(&file.path));
         }
     }
-    let are_nested = top_dirs.iter().any(|a| top_dirs.iter().any(|b| a != b && is_within(a, &format!("{b}/"))));
-    let are_all_used = own_files.iter().all(|file| top_dirs.iter().any(|dir| is_within(dir, &file.path)));
-    if top_dirs.len() <= 1 || are_nested || !are_all_used {
+    let are_dirs_nested = cluster_directories
+        .iter()
+        .any(|a| cluster_directories.iter().any(|b| a != b && is_within(a, &format!("{b}/"))));
+    let are_all_files_used =
+        own_files.iter().all(|file| cluster_directories.iter().any(|dir| is_within(dir, &file.path)));
+    if cluster_directories.len() <= 1 || are_dirs_nested || !are_all_files_used {
         return Vec::new();
     }
-    top_dirs.into_iter().map(str::to_owned).collect()
+    cluster_directories.into_iter().map(str::to_owned).collect()
 }
 
 /// Like [`dir_contains`], but the root directory contains every path.
@@ -103,7 +106,7 @@ pub(super) fn is_overlay(root: &YamlNode) -> bool {
 
 /// An item of the `bases` of an overlay.
 struct DeclaredBase {
-    /// None: the item is not a relative path.
+    /// The resolved path of the base directory. `None` if the item is not a relative path.
     dir: Option<String>,
     span: SourceSpan,
 }
@@ -119,13 +122,13 @@ fn declared_bases(root: &YamlNode, path: &str) -> Vec<DeclaredBase> {
     bases
 }
 
-/// The directory of a file, without a slash at the end. Empty: the directory from which the paths are counted.
+/// The parent directory of a file, without a trailing slash. Empty for a file at the top level.
 fn parent_dir(path: &str) -> &str {
     path.rsplit_once('/').map_or("", |(dir, _)| dir)
 }
 
-/// Resolves a base relative to a directory, and removes `.` and `..` where possible. None: `base` is not a relative
-/// path.
+/// Resolves a base relative to a directory, and removes `.` and `..` where possible. Returns `None` if `base` is not a
+/// relative path.
 fn resolve_base(dir: &str, base: &str) -> Option<String> {
     if base.is_empty() || base.starts_with('/') || base.contains(['\\', '\0']) {
         return None;
@@ -145,8 +148,8 @@ fn resolve_base(dir: &str, base: &str) -> Option<String> {
     Some(if is_absolute { format!("/{}", parts.join("/")) } else { parts.join("/") })
 }
 
-/// Whether a file is in this directory or below it. A directory that consists only of `..` contains all paths that do
-/// not lead higher up.
+/// Whether a file is in this directory or below it. A directory such as `../..` contains every path that begins with at
+/// most as many `..` components.
 fn dir_contains(dir: &str, path: &str) -> bool {
     if dir.split('/').all(|part| part.is_empty() || part == "..") && !dir.starts_with('/') {
         return parent_steps(path) <= parent_steps(dir);
@@ -159,7 +162,8 @@ fn parent_steps(path: &str) -> usize {
     path.split('/').take_while(|part| *part == "..").count()
 }
 
-/// Sorts the documents into layers. None: a finding gives the reason why this is impossible.
+/// Assigns each document to the layer of its directory. Returns `None` after reporting an error, such as an invalid
+/// base.
 pub(super) fn build_layers(
     files: &[&SourceFile],
     overlays: &[OverlayDocument],
@@ -201,7 +205,7 @@ pub(super) fn build_layers(
     let mut layers = walker.layers;
     for (file, document) in documents {
         let base_dir = innermost_base(&base_dirs, files[file]);
-        // A base of an overlay that this cluster does not use has no layer, so its documents are skipped.
+        // Skip documents in directories that only the overlays of other clusters use. Those directories have no layer.
         if let Some(index) = walker.layer_dirs.iter().position(|dir| *dir == base_dir) {
             layers[index].documents.push((file, document));
         }
@@ -227,14 +231,14 @@ struct LayerWalker<'a> {
     overlay_by_dir: &'a BTreeMap<Option<&'a String>, usize>,
     /// The layers so far, without their documents.
     layers: Vec<OverlayLayer>,
-    /// The directory of each layer. None: the layer is the cluster itself.
+    /// The directory of each layer. `None` stands for the cluster's own directory.
     layer_dirs: Vec<Option<&'a String>>,
     /// The chain of overlays that led to the current one.
     overlay_chain: Vec<usize>,
 }
 
 impl<'a> LayerWalker<'a> {
-    /// Adds the bases of an overlay, then the overlay itself, and returns its position.
+    /// Adds the layers of an overlay's bases, then the overlay's own layer. Returns the index of that last layer.
     fn visit_overlay(
         &mut self,
         overlay: Option<usize>,
@@ -273,16 +277,17 @@ impl<'a> LayerWalker<'a> {
         Some(cycle.map(|index| display_dir(parent_dir(&self.files[self.overlays[*index].file].path))).collect())
     }
 
-    /// Adds the bases of an overlay and returns their positions. It continues after a bad base, to report all of them.
+    /// Adds the layers of an overlay's bases and returns their indexes. It continues after an invalid base, so that all
+    /// errors are reported.
     fn visit_bases(&mut self, overlay: usize, report: &mut FindingReport) -> Option<Vec<usize>> {
         let file = self.overlays[overlay].file;
-        let mut positions = Vec::new();
+        let mut layer_indexes = Vec::new();
         self.overlay_chain.push(overlay);
         for base in &self.overlay_bases[overlay] {
-            positions.push(self.visit_base(base.dir.as_ref(), (file, base.span), report));
+            layer_indexes.push(self.visit_base(base.dir.as_ref(), (file, base.span), report));
         }
         self.overlay_chain.pop();
-        positions.into_iter().collect()
+        layer_indexes.into_iter().collect()
     }
 
     fn visit_base(
@@ -314,7 +319,8 @@ impl<'a> LayerWalker<'a> {
     }
 }
 
-/// The files of all layers except the last. Other clusters may use them too.
+/// The indexes of the files in base directories, that is, in all layers except the last. Other clusters may use these
+/// files too.
 pub(super) fn base_files(layers: &[OverlayLayer], overlays: &[OverlayDocument]) -> BTreeSet<usize> {
     let bases = layers.split_last().map_or(&[][..], |(_, bases)| bases);
     let overlay_files = bases.iter().filter_map(|layer| layer.overlay).map(|overlay| overlays[overlay].file);
@@ -384,9 +390,9 @@ mod tests {
             path: path.into(),
             bytes: format!("kind: Overlay\nspec: {{ bases: {bases} }}\n").into_bytes(),
         };
-        let mut requested = Vec::new();
+        let mut requested_dirs = Vec::new();
         let files = with_bases(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
-            requested.push(dir.to_owned());
+            requested_dirs.push(dir.to_owned());
             Ok::<_, ()>(match dir {
                 "a" => vec![overlay("a/o.yaml", "[../b, ../a]")],
                 "b" => vec![SourceFile { path: "b/x.yaml".into(), bytes: Vec::new() }],
@@ -395,7 +401,7 @@ mod tests {
         });
         let paths: Vec<String> = files.unwrap().into_iter().map(|file| file.path).collect();
         assert_eq!(
-            (requested.join(" "), paths.join(" ")),
+            (requested_dirs.join(" "), paths.join(" ")),
             ("a gone b".into(), "c/prod/o.yaml a/o.yaml b/x.yaml".into())
         );
     }

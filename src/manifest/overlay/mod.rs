@@ -7,9 +7,9 @@
 //! The steps: `layers` finds the files of each base → `variables` replaces each `${name}` by its value → `patches`
 //! changes and removes documents of the bases → [`coerce_to_schema`] converts numbers to text where a field needs text.
 //!
-//! Invariants: every value keeps the place where it is written, in whichever file, and how it was moved
-//! ([`Provenance`]). Findings, differences and `hafen render` use that. If an overlay has an error, there is no result.
-//! Values are only inserted: they are not evaluated, and variables inside values are not replaced.
+//! Invariants: every value keeps its source span, even in another file, and records which variable or patch produced it
+//! ([`Provenance`]). Findings, `hafen diff` and `hafen render` use both. If an overlay has an error, there is no
+//! result. Values are only inserted: they are not evaluated, and variables inside values are not replaced.
 //!
 //! Deliberately absent: conditions, loops, changes inside lists (a patch replaces the whole list), variables in keys.
 
@@ -29,13 +29,15 @@ use serde_json::Value as Json;
 pub use layers::{cluster_dirs, with_bases};
 pub(super) use raw::RawOverlay;
 
-/// The most replaced variables and patched fields in one cluster. 10,000 documents with several each stay below this.
+/// The maximum number of variable substitutions, and of patched fields, in one cluster. It allows several for each of
+/// 10,000 documents.
 const MAX_CHANGES: usize = 200_000;
 
-/// How a value was moved to its place in a document.
+/// Records that a value in a document comes from an overlay variable or patch.
 #[derive(Debug, Clone)]
 pub(super) struct Provenance {
-    /// The place where the value is used: the reference to a variable, or the patched document.
+    /// The file index and span at which the value is used: the `${name}` reference, or the name of the patched
+    /// document.
     pub used_at: (usize, SourceSpan),
     pub kind: ProvenanceKind,
 }
@@ -44,9 +46,10 @@ pub(super) struct Provenance {
 pub(super) enum ProvenanceKind {
     /// The value comes from a variable, or from the variable's default.
     Variable { name: String, is_default: bool },
-    /// The value is a text that contains variables. Their values are written elsewhere.
+    /// The value is a string into which variables were interpolated. `variables` has the name of each, with the file
+    /// index and span of its value.
     Text { original_text: String, variables: Vec<(String, (usize, SourceSpan))> },
-    /// The value comes from a patch of this document.
+    /// The value comes from a patch. `target` is the kind and name of the patched document.
     Patch { target: String },
 }
 
@@ -75,7 +78,8 @@ pub(super) struct OverlayDocument {
     spec: RawOverlay,
 }
 
-/// The documents of one cluster, in their final order. Overlay documents are not included.
+/// Applies all bases, variables and patches, and returns the resulting documents of one cluster. The Overlay documents
+/// themselves are not included.
 pub(super) fn apply_overlays(
     files: &[&SourceFile],
     documents: Vec<(usize, YamlDocument)>,
@@ -97,9 +101,9 @@ fn merge_layers(
     let all_files_read = !report.has_errors();
     let (overlays, documents): (Vec<_>, Vec<_>) =
         documents.into_iter().partition(|(_, document)| layers::is_overlay(&document.root));
-    let parsed: Vec<Option<OverlayDocument>> =
+    let parsed_overlays: Vec<Option<OverlayDocument>> =
         overlays.into_iter().map(|(file, document)| read_overlay(schemas, file, document, report)).collect();
-    let mut overlays: Vec<OverlayDocument> = parsed.into_iter().collect::<Option<_>>()?;
+    let mut overlays: Vec<OverlayDocument> = parsed_overlays.into_iter().collect::<Option<_>>()?;
     let mut layers = layers::build_layers(files, &overlays, documents, report)?;
     let base_files = layers::base_files(&layers, &overlays);
 
@@ -166,7 +170,7 @@ fn merge_layers(
     Some(documents)
 }
 
-/// None: a finding gives the reason.
+/// Checks and deserializes one Overlay document. Returns `None` if it has errors, which are in the report.
 fn read_overlay(
     schemas: &ManifestSchemas,
     file: usize,
@@ -188,13 +192,14 @@ fn read_overlay(
     }
 }
 
-/// Gives the values of variables the type that their fields need: for a text field, a number becomes text.
+/// Converts values that came from variables or patches to the type that the schema expects. For example, a number
+/// becomes a string in a string field.
 fn coerce_to_schema(schemas: &ManifestSchemas, schema: &Json, node: &mut YamlNode) {
     let schema = schemas.resolve_ref(schema);
     match &mut node.value {
         YamlValue::Scalar(scalar) => {
-            let needs_text = schemas.type_of(schema) == Some("string") || schema.get("oneOf").is_some();
-            if needs_text && node.span.provenance_id != 0 {
+            let needs_string = schemas.type_of(schema) == Some("string") || schema.get("oneOf").is_some();
+            if needs_string && node.span.provenance_id != 0 {
                 scalar.is_plain = false;
             }
         }

@@ -4,9 +4,9 @@
 //! documents. Findings: a patch for a document that does not exist or has another kind, two patches for one field, a
 //! field without a value.
 //!
-//! Rules: maps are merged; single values and lists are replaced. To remove a field, list it under `remove`; an empty
-//! value does not remove it. An overlay may set a field only once. Another overlay that has this one as its base may
-//! set it again.
+//! Rules: maps are merged; scalars and lists are replaced. To remove a field, list it under `remove`; an empty value
+//! does not remove it. An overlay may set a field only once. Another overlay that has this one as its base may set it
+//! again.
 //!
 //! Deliberately absent: checks of the result. It is checked later, like every document.
 
@@ -29,7 +29,8 @@ struct PatchTarget<'a> {
 }
 
 impl PatchTarget<'_> {
-    /// An owned key, so that documents can be changed while their index exists.
+    /// The kind and name as owned strings. A map with these keys does not borrow the documents, so they can still be
+    /// modified.
     fn key(self) -> (String, String) {
         (self.kind.to_owned(), self.name.to_owned())
     }
@@ -44,23 +45,24 @@ impl fmt::Display for PatchTarget<'_> {
 /// The fields that this overlay has set or removed so far, by the index of the document and the path of the field.
 #[derive(Default)]
 struct PatchedFields {
-    set: BTreeMap<(usize, String), SourceSpan>,
-    removed: BTreeMap<(usize, String), SourceSpan>,
+    set_fields: BTreeMap<(usize, String), SourceSpan>,
+    removed_fields: BTreeMap<(usize, String), SourceSpan>,
 }
 
 impl PatchedFields {
-    /// The place of a patch that changed anything in this document.
-    fn any_in(&self, document_index: usize) -> Option<SourceSpan> {
-        let mut fields = self.set.iter().chain(&self.removed);
+    /// The span of any patch entry that set or removed a field of this document.
+    fn any_change_in_document(&self, document_index: usize) -> Option<SourceSpan> {
+        let mut fields = self.set_fields.iter().chain(&self.removed_fields);
         fields.find(|((index, _), _)| *index == document_index).map(|(_, span)| *span)
     }
 
-    /// The place of an earlier patch that set this field, or removed it or a field above it.
+    /// The span of an earlier patch that conflicts with setting this field. Such a patch set the same field, or removed
+    /// the field or one of its parents.
     fn conflict_with_set(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
-        if let Some(span) = self.set.get(&(document_index, path.to_owned())) {
+        if let Some(span) = self.set_fields.get(&(document_index, path.to_owned())) {
             return Some(*span);
         }
-        for ((index, removed_path), span) in &self.removed {
+        for ((index, removed_path), span) in &self.removed_fields {
             if *index == document_index && is_at_or_below(path, removed_path) {
                 return Some(*span);
             }
@@ -68,26 +70,28 @@ impl PatchedFields {
         None
     }
 
-    /// The place of an earlier patch that set this field or a field below it, or removed it.
+    /// The span of an earlier patch that conflicts with removing this field. Such a patch set the field or one of its
+    /// children, or removed the same field.
     fn conflict_with_remove(&self, document_index: usize, path: &str) -> Option<SourceSpan> {
-        for ((index, set_path), span) in &self.set {
+        for ((index, set_path), span) in &self.set_fields {
             if *index == document_index && is_at_or_below(set_path, path) {
                 return Some(*span);
             }
         }
-        self.removed.get(&(document_index, path.to_owned())).copied()
+        self.removed_fields.get(&(document_index, path.to_owned())).copied()
     }
 }
 
-struct Patcher<'a, 'r> {
+struct DocumentPatcher<'a, 'r> {
     file: usize,
     patched_fields: PatchedFields,
     provenances: &'a mut Vec<Provenance>,
     report: &'a mut FindingReport<'r>,
 }
 
-/// Changes the documents of the bases. `own_documents` are the documents in the overlay's own directory, which it
-/// cannot patch. `all_files_read` is false if a file could not be read: a patch may mean a document in it.
+/// Applies an overlay's `patches` and `remove` to the documents of its bases. `own_documents` are the documents in the
+/// overlay's own directory, which it cannot patch. If `all_files_read` is false, unknown patch targets are not
+/// reported, because they may be in the unreadable file.
 pub(super) fn apply(
     documents: &mut Vec<(usize, YamlDocument)>,
     overlay: &OverlayDocument,
@@ -97,7 +101,8 @@ pub(super) fn apply(
     report: &mut FindingReport,
 ) {
     let index_by_name = indexes_by_name(documents);
-    let mut patcher = Patcher { file: overlay.file, patched_fields: PatchedFields::default(), provenances, report };
+    let mut patcher =
+        DocumentPatcher { file: overlay.file, patched_fields: PatchedFields::default(), provenances, report };
     for patch in overlay.root.items_at(&["spec", "patches"]) {
         let Some((target, span)) = patch_target(patch) else { continue };
         match index_by_name.get(&target.key()) {
@@ -119,7 +124,7 @@ pub(super) fn apply(
             }
             continue;
         };
-        if let Some(earlier_span) = patcher.patched_fields.any_in(*document_index) {
+        if let Some(earlier_span) = patcher.patched_fields.any_change_in_document(*document_index) {
             let location = patcher.report.format_location(overlay.file, earlier_span);
             patcher.report_duplicate(span, format!("{target} is left out, and patched at {location}"));
         } else if removed_indexes.contains(document_index) {
@@ -150,7 +155,7 @@ fn kind_and_name(root: &YamlNode) -> Option<PatchTarget<'_>> {
     Some(PatchTarget { kind: root.str_at(&["kind"])?, name: root.name()? })
 }
 
-/// The kind and name of the document that a patch changes, and the place of that name.
+/// The kind and name of the document that a patch changes, and the source span of that name.
 fn patch_target(patch: &YamlNode) -> Option<(PatchTarget<'_>, SourceSpan)> {
     let name = patch.get("name")?;
     Some((PatchTarget { kind: patch.str_at(&["kind"])?, name: name.as_str()? }, name.span))
@@ -163,7 +168,7 @@ fn report_unknown_target(
     own_documents: &FileDocuments,
     report: &mut FindingReport,
 ) {
-    // The patch may mean a document that could not be read.
+    // The patch's target may be a document that could not be parsed.
     if documents.iter().any(|(_, document)| document.is_truncated) {
         return;
     }
@@ -187,7 +192,7 @@ fn report_unknown_target(
     report.add(Code::UnknownPatchTarget, patch_location.0, patch_location.1, message, Some(help));
 }
 
-impl Patcher<'_, '_> {
+impl DocumentPatcher<'_, '_> {
     fn apply_patch(
         &mut self,
         document_index: usize,
@@ -228,7 +233,7 @@ impl Patcher<'_, '_> {
         }
     }
 
-    /// Merges a patch into a node. The recursion is limited by the largest depth of a tree.
+    /// Merges a patch into a node. The parser's nesting limit bounds the recursion.
     fn merge(
         &mut self,
         document_index: usize,
@@ -280,14 +285,14 @@ impl Patcher<'_, '_> {
             }
             return;
         }
-        if self.patched_fields.set.len() >= MAX_CHANGES {
+        if self.patched_fields.set_fields.len() >= MAX_CHANGES {
             self.report.add(Code::LimitExceeded, self.file, node.head_span(), "too many patched fields", None);
             return;
         }
         if let Some(earlier_span) = self.patched_fields.conflict_with_set(document_index, path) {
             self.report_patched_twice(earlier_span, node.head_span(), path);
         }
-        self.patched_fields.set.insert((document_index, path.to_owned()), node.head_span());
+        self.patched_fields.set_fields.insert((document_index, path.to_owned()), node.head_span());
     }
 
     fn report_patched_twice(&mut self, earlier_span: SourceSpan, span: SourceSpan, path: &str) {
@@ -323,11 +328,11 @@ impl Patcher<'_, '_> {
             let message = format!("{target} has no field `{text}`");
             return self.report.add(Code::UnknownPatchTarget, self.file, path.span, message, help);
         }
-        self.patched_fields.removed.insert((document_index, text.to_owned()), path.span);
+        self.patched_fields.removed_fields.insert((document_index, text.to_owned()), path.span);
     }
 }
 
-/// Removes a field. The error is a suggestion, if there is one.
+/// Removes the field at this path. If there is no such field, the error holds an optional help text for the user.
 fn remove_path(node: &mut YamlNode, path: &[&str]) -> Result<(), Option<String>> {
     let Some((first, rest)) = path.split_first() else {
         return Err(Some("labels and what is below `spec` can be taken away, nothing else".to_owned()));

@@ -38,28 +38,28 @@ pub(crate) struct RawVariable {
     pub value_type: VariableType,
     /// The value if no overlay sets one. Without a default every cluster must set a value.
     pub default: Option<RawValue>,
-    /// Only for an Enum: the allowed words.
+    /// The allowed values. Only for a variable of type Enum.
     pub choices: Option<Vec<String>>,
-    /// A description for people.
+    /// A free-form description of the variable.
     pub description: Option<String>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize, JsonSchema)]
 pub(crate) enum VariableType {
-    /// Any text.
+    /// Any string.
     String,
     /// A whole number.
     Integer,
-    /// A time such as `10s` or `1m30s`.
+    /// A duration such as `10s` or `1m30s`.
     Duration,
     Boolean,
-    /// One of the words in `choices`.
+    /// One of the values in `choices`.
     Enum,
-    /// A list of texts. The variable must be the whole value of a field.
+    /// A list of strings. The variable must be the whole value of a field.
     List,
 }
 
-/// Changes of one document.
+/// A patch that changes one document of a base.
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(crate) struct RawPatch {
@@ -68,7 +68,7 @@ pub(crate) struct RawPatch {
     pub name: String,
     /// Labels to add or change.
     pub labels: Option<BTreeMap<String, RawValue>>,
-    /// Fields to add or change. Maps are merged; lists and single values are replaced.
+    /// Fields to add or change. Maps are merged; lists and scalars are replaced.
     pub spec: Option<RawPatchFields>,
     /// Fields to remove, as paths below `spec`, such as `operations.monitor.timeout`. For labels:
     /// `metadata.labels.NAME`.
@@ -95,9 +95,9 @@ macro_rules! newtypes_with_schema {
 }
 
 newtypes_with_schema! {
-    /// A single value, or a list of single values.
+    /// A scalar, or a list of scalars.
     RawValue(serde_json::Value) = json_schema!({ "type": ["string", "integer", "boolean", "array"], "items": { "type": "string" } });
-    /// Some of the fields of a kind.
+    /// The `spec` of a patch: any subset of the fields of the patched document's `spec`.
     RawPatchFields(serde_json::Value) = json_schema!({ "type": "object", "additionalProperties": {} });
     /// A kind of document that a base can contain.
     RawKindName(String) = {
@@ -106,7 +106,7 @@ newtypes_with_schema! {
     };
 }
 
-/// Whether a text is a valid name for a variable: the same form as names of documents, but without dots.
+/// Whether a string is a valid name for a variable: the same form as names of documents, but without dots.
 pub(super) fn is_variable_name(text: &str) -> bool {
     text.len() <= 64
         && text.starts_with(|c: char| c.is_ascii_alphabetic() || c == '_')

@@ -18,11 +18,12 @@ use hafen_model::duration;
 use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The longest text that a variable may have as its value. Parameters of agents are shorter.
+/// The maximum length of a variable's value. Real agent parameters are shorter.
 const MAX_VALUE_BYTES: usize = 4096;
-/// The most items in a list that a variable may have as its value.
+/// The maximum number of items in a list that a variable may have as its value.
 const MAX_LIST_ITEMS: usize = 1000;
-/// The most bytes that variables may add to one cluster. Without a limit, a few lines could become gigabytes.
+/// The maximum number of bytes that variable substitution may add to one cluster's documents. Without a limit, a few
+/// lines could expand to gigabytes.
 const MAX_ADDED_BYTES: usize = 16 << 20;
 
 pub(super) struct OverlayVariables {
@@ -30,13 +31,13 @@ pub(super) struct OverlayVariables {
     used_names: BTreeSet<String>,
     provenances: Vec<Provenance>,
     added_bytes: usize,
-    /// A limit was exceeded, and a finding reports it.
+    /// Whether substitution has exceeded a size limit. This ensures that the finding is reported only once.
     is_over_limit: bool,
 }
 
 struct OverlayVariable {
     value_type: VariableType,
-    /// Only for an Enum: the allowed words.
+    /// The allowed values, if the variable's type is Enum.
     choices: Vec<String>,
     declared_at: (usize, SourceSpan),
     value: Option<VariableValue>,
@@ -49,7 +50,7 @@ struct VariableValue {
     is_default: bool,
 }
 
-/// A part of a text: plain text or a variable.
+/// A piece of a string value: literal text, or a `${name}` reference.
 #[derive(Debug, PartialEq)]
 enum TextPiece<'a> {
     Text(&'a str),
@@ -68,8 +69,8 @@ pub(super) fn collect_variables(
     for overlay in &used_overlays {
         declare_variables(overlay, &mut declarations, report);
     }
-    // Variables whose name is probably mistyped under `values`. The unknown name is reported, so do not also report
-    // that these have no value.
+    // Declared variables whose name is probably misspelt under `values`. The misspelt name gets its own finding, so do
+    // not also report that these variables have no value.
     let mut misspelt_names = BTreeSet::new();
     for overlay in &used_overlays {
         assign_values(overlay, &mut declarations, &mut misspelt_names, report);
@@ -173,7 +174,7 @@ fn check_value(
 ) {
     let error = match (&node.value, value_type) {
         (YamlValue::List(items), VariableType::List) if items.len() > MAX_LIST_ITEMS => {
-            ValueError::new(format!("`{name}` has {} items; the limit is {MAX_LIST_ITEMS}", items.len()))
+            VariableValueError::new(format!("`{name}` has {} items; the limit is {MAX_LIST_ITEMS}", items.len()))
         }
         (YamlValue::List(items), VariableType::List) => {
             for item in items {
@@ -184,10 +185,10 @@ fn check_value(
             return;
         }
         (YamlValue::List(_) | YamlValue::Map(_), _) => {
-            ValueError::new(format!("`{name}` is of type {value_type:?}: a single word"))
+            VariableValueError::new(format!("`{name}` is of type {value_type:?}: a single word"))
         }
         (YamlValue::Scalar(scalar), VariableType::List) => {
-            ValueError::new(format!("`{name}` is a List")).with_help(format!("write `[{}]`", scalar.text))
+            VariableValueError::new(format!("`{name}` is a List")).with_help(format!("write `[{}]`", scalar.text))
         }
         (YamlValue::Scalar(_), _) => match check_scalar(name, value_type, choices, node) {
             Ok(()) => return,
@@ -198,12 +199,12 @@ fn check_value(
 }
 
 /// The finding for a value that does not fit its variable.
-struct ValueError {
+struct VariableValueError {
     message: String,
     help: Option<String>,
 }
 
-impl ValueError {
+impl VariableValueError {
     fn new(message: String) -> Self {
         Self { message, help: None }
     }
@@ -217,19 +218,24 @@ impl ValueError {
     }
 }
 
-/// Checks a single value, or an item of a List.
-fn check_scalar(name: &str, value_type: VariableType, choices: &[String], node: &YamlNode) -> Result<(), ValueError> {
+/// Checks a scalar, or an item of a List.
+fn check_scalar(
+    name: &str,
+    value_type: VariableType,
+    choices: &[String],
+    node: &YamlNode,
+) -> Result<(), VariableValueError> {
     let YamlValue::Scalar(scalar) = &node.value else {
-        return Err(ValueError::new(format!("`{name}` is a list of words")));
+        return Err(VariableValueError::new(format!("`{name}` is a list of words")));
     };
     let text = scalar.text.as_str();
     if text.len() > MAX_VALUE_BYTES {
         let message = format!("the value of `{name}` has {} bytes; the limit is {MAX_VALUE_BYTES}", text.len());
-        return Err(ValueError::new(message));
+        return Err(VariableValueError::new(message));
     }
     if text.contains("${") {
         let help = "values are taken as they are; put the variables together where they are used";
-        return Err(ValueError::new(format!("the value of `{name}` refers to a variable")).with_help(help));
+        return Err(VariableValueError::new(format!("the value of `{name}` refers to a variable")).with_help(help));
     }
     let is_string = scalar.resolve() == ResolvedScalar::Str;
     let is_ambiguous = scalar.yaml11_meaning().is_some();
@@ -237,34 +243,35 @@ fn check_scalar(name: &str, value_type: VariableType, choices: &[String], node: 
         VariableType::String | VariableType::List => {
             if !is_string || is_ambiguous {
                 let message = format!("`{name}` is a text, and `{text}` is none without quotes");
-                return Err(ValueError::new(message).with_help(format!("write `\"{text}\"`")));
+                return Err(VariableValueError::new(message).with_help(format!("write `\"{text}\"`")));
             }
         }
         VariableType::Integer => {
             if is_ambiguous || text.parse::<i64>().is_err() {
-                return Err(ValueError::new(format!("`{name}` is an Integer, and `{text}` is no whole number")));
+                return Err(VariableValueError::new(format!(
+                    "`{name}` is an Integer, and `{text}` is no whole number"
+                )));
             }
             if !scalar.is_plain {
                 let help = format!("write `{text}` without quotes");
-                return Err(ValueError::new(format!("`{name}` is an Integer, not a text")).with_help(help));
+                return Err(VariableValueError::new(format!("`{name}` is an Integer, not a text")).with_help(help));
             }
         }
         VariableType::Duration => {
             if !is_string {
                 let help = format!("write `{text}s` or `{text}ms`");
-                return Err(
-                    ValueError::new(format!("`{name}` is a Duration, and `{text}` has no unit")).with_help(help)
-                );
+                return Err(VariableValueError::new(format!("`{name}` is a Duration, and `{text}` has no unit"))
+                    .with_help(help));
             }
             if let Err(error) = duration::parse(text) {
                 let message = format!("`{name}` is a Duration: {}", error.message());
-                return Err(ValueError::new(message).with_help(error.help()));
+                return Err(VariableValueError::new(message).with_help(error.help()));
             }
         }
         VariableType::Boolean => {
             if !matches!(scalar.resolve(), ResolvedScalar::Bool(_)) {
                 let help = "write `true` or `false`, without quotes";
-                return Err(ValueError::new(format!("`{name}` is a Boolean")).with_help(help));
+                return Err(VariableValueError::new(format!("`{name}` is a Boolean")).with_help(help));
             }
         }
         VariableType::Enum => {
@@ -272,14 +279,16 @@ fn check_scalar(name: &str, value_type: VariableType, choices: &[String], node: 
                 let quoted_choices: Vec<String> = choices.iter().map(|choice| format!("`{choice}`")).collect();
                 let help = did_you_mean(text, choices.iter().map(String::as_str))
                     .unwrap_or_else(|| format!("one of {}", quoted_choices.join(", ")));
-                return Err(ValueError::new(format!("`{text}` is not among the choices of `{name}`")).with_help(help));
+                return Err(
+                    VariableValueError::new(format!("`{text}` is not among the choices of `{name}`")).with_help(help)
+                );
             }
         }
     }
     Ok(())
 }
 
-/// A variable that a text refers to, with its value.
+/// A variable that a string refers to, with its value.
 struct ResolvedReference<'a> {
     name: &'a str,
     value_type: VariableType,
@@ -287,8 +296,8 @@ struct ResolvedReference<'a> {
 }
 
 impl OverlayVariables {
-    /// Replaces all variables in a node by their values. False: some could not be replaced, and findings give the
-    /// reasons.
+    /// Replaces all `${name}` references in a node by their values. Returns false if some could not be replaced; the
+    /// report then has the reasons.
     pub fn substitute(&mut self, file: usize, node: &mut YamlNode, report: &mut FindingReport) -> bool {
         match &mut node.value {
             YamlValue::Scalar(scalar) if !scalar.text.contains("${") => true,
@@ -333,7 +342,7 @@ impl OverlayVariables {
             return false;
         }
         if let ([_], [reference]) = (pieces.as_slice(), references.as_slice()) {
-            *node = self.whole_value(reference, file, span);
+            *node = self.node_for_sole_reference(reference, file, span);
             return true;
         }
         if let Some(list) = references.iter().find(|reference| reference.value_type == VariableType::List) {
@@ -355,7 +364,7 @@ impl OverlayVariables {
         true
     }
 
-    /// Looks up the variables of a text, in order. Returns `None` if one of them is unknown or has no value.
+    /// Looks up the variables of a string, in order. Returns `None` if one of them is unknown or has no value.
     fn resolve_references<'a>(
         &mut self,
         pieces: &[TextPiece<'a>],
@@ -372,7 +381,7 @@ impl OverlayVariables {
                 Some(OverlayVariable { value_type, value: Some(value), .. }) => {
                     references.push(ResolvedReference { name, value_type: *value_type, value: value.clone() });
                 }
-                // The missing value is already reported in the overlay.
+                // The variable is declared but has no value. `collect_variables` has already reported that.
                 Some(_) => all_resolved = false,
                 None => {
                     all_resolved = false;
@@ -393,8 +402,8 @@ impl OverlayVariables {
         report.add(Code::UndefinedVariable, file, span, format!("`${{{name}}}` is not declared"), Some(help));
     }
 
-    /// The node for a field whose whole value is this reference. It has the type of the variable.
-    fn whole_value(&mut self, reference: &ResolvedReference, file: usize, span: SourceSpan) -> YamlNode {
+    /// Builds the YAML node that replaces a value consisting only of `${name}`. The node has the variable's type.
+    fn node_for_sole_reference(&mut self, reference: &ResolvedReference, file: usize, span: SourceSpan) -> YamlNode {
         let kind = ProvenanceKind::Variable { name: reference.name.to_owned(), is_default: reference.value.is_default };
         self.provenances.push(Provenance { used_at: (file, span), kind });
         let mut node = reference.value.node.clone();
@@ -407,7 +416,8 @@ impl OverlayVariables {
         node
     }
 
-    /// Counts the values towards the limits, and returns whether they fit.
+    /// Adds the size of these variable values to the running total. Returns false, and reports it once, if the
+    /// substitution limits are exceeded.
     fn reserve_bytes(
         &mut self,
         file: usize,
@@ -415,7 +425,7 @@ impl OverlayVariables {
         references: &[ResolvedReference],
         report: &mut FindingReport,
     ) -> bool {
-        // The memory that a single value needs in addition to its text.
+        // The memory that a scalar needs in addition to its text.
         const VALUE_OVERHEAD_BYTES: usize = 64;
         for reference in references {
             self.added_bytes += match &reference.value.node.value {
@@ -432,8 +442,8 @@ impl OverlayVariables {
         is_within_limit
     }
 
-    /// Reports variables that are never used. If the tree has errors, nothing is reported, because some references may
-    /// not have been read.
+    /// Reports variables that are never used. If the manifests have errors, nothing is reported, because some
+    /// references may not have been read.
     pub fn report_unused(&self, report: &mut FindingReport) {
         if report.has_errors() {
             return;
@@ -445,13 +455,13 @@ impl OverlayVariables {
         }
     }
 
-    /// How the inserted values came to their places.
+    /// The record of all variable substitutions. [`SourceSpan::provenance_id`] refers to its entries.
     pub fn into_provenances(self) -> Vec<Provenance> {
         self.provenances
     }
 }
 
-/// Records for a value, and for everything inside it, how it came to its place.
+/// Marks a node and all its descendants as coming from the variable or patch with this `provenance_id`.
 pub(super) fn set_provenance(node: &mut YamlNode, provenance_id: u32) {
     set_span_provenance(&mut node.span, provenance_id);
     match &mut node.value {
@@ -470,14 +480,16 @@ pub(super) fn set_provenance(node: &mut YamlNode, provenance_id: u32) {
     }
 }
 
-/// Keeps an earlier provenance, so that a variable inside a patch is still reported as a variable.
+/// Sets the provenance only if the span has none yet, so that a variable inside a patch is still reported as a
+/// variable.
 fn set_span_provenance(span: &mut SourceSpan, provenance_id: u32) {
     if span.provenance_id == 0 {
         span.provenance_id = provenance_id;
     }
 }
 
-/// Joins the pieces of a text. `references` has one entry for each variable among them.
+/// Concatenates the pieces of a string, with the values of its variables inserted. `references` has one entry for each
+/// [`TextPiece::Variable`], in order.
 fn interpolate(pieces: &[TextPiece], references: &[ResolvedReference]) -> String {
     let mut values = references.iter().map(|reference| &reference.value.node.value);
     let mut result = String::new();
@@ -496,15 +508,15 @@ fn interpolate(pieces: &[TextPiece], references: &[ResolvedReference]) -> String
 
 /// A `${` that does not begin a valid reference to a variable.
 #[derive(Debug, PartialEq, thiserror::Error)]
-enum ReferenceError<'a> {
+enum VariableReferenceError<'a> {
     #[error("`{0}` is not closed")]
     Unclosed(&'a str),
     #[error("`${{{0}}}` is not a reference to a variable")]
     InvalidName(&'a str),
 }
 
-/// Splits a text into plain text and variables.
-fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, ReferenceError<'_>> {
+/// Splits a string into plain text and variables.
+fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, VariableReferenceError<'_>> {
     let mut pieces = Vec::new();
     let mut rest = text;
     while let Some(start) = rest.find("${") {
@@ -515,11 +527,11 @@ fn split_references(text: &str) -> Result<Vec<TextPiece<'_>>, ReferenceError<'_>
         }
         pieces.push(TextPiece::Text(&rest[..start]));
         let Some(end) = rest[start..].find('}') else {
-            return Err(ReferenceError::Unclosed(&rest[start..]));
+            return Err(VariableReferenceError::Unclosed(&rest[start..]));
         };
         let name = &rest[start + 2..start + end];
         if !is_variable_name(name) {
-            return Err(ReferenceError::InvalidName(name));
+            return Err(VariableReferenceError::InvalidName(name));
         }
         pieces.push(TextPiece::Variable(name));
         rest = &rest[start + end + 1..];

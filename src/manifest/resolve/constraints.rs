@@ -1,10 +1,10 @@
 //! Converts Order and Colocation documents to pairs of resources.
 //!
-//! Input → output: a document with two ends or with sets → [`Order`]s or [`Colocation`]s. A document with neither form
-//! gives none; `check::constraints` reports it.
+//! Input → output: a document that names two resources or has constraint sets → [`Order`]s or [`Colocation`]s. A
+//! document with neither form gives none; `check::constraints` reports it.
 //!
-//! Deliberately absent: how sets are split (`model::spec::constraint_sets`), and checks. The only exception is
-//! [`check_pair_limits`]: sets that are too large must be reported before they are split.
+//! Deliberately absent: how constraint sets are expanded into pairs (`model::spec::constraint_sets`), and checks. The
+//! only check is [`check_pair_limits`], because oversized constraint sets must be reported before they are expanded.
 
 use crate::document::DocumentTree;
 use crate::findings::{Code, FindingReport};
@@ -16,7 +16,8 @@ use hafen_model::{
     OrderSets, OrderStrength, ResourceId, Strength,
 };
 
-/// Whether the sets of all constraints are small enough to be split into pairs. Reports those that are not.
+/// Whether all constraint sets are small enough to be expanded into pairs of resources. Reports those that are too
+/// large.
 pub fn check_pair_limits(tree: &DocumentTree, report: &mut FindingReport) -> bool {
     let orders = tree.orders().filter_map(|(doc, raw)| Some((doc, order_sets(raw)?.max_pair_count())));
     let colocations = tree.colocations().filter_map(|(doc, raw)| Some((doc, colocation_sets(raw)?.max_pair_count())));
@@ -81,7 +82,8 @@ fn order_set(raw: &RawOrderSet) -> OrderSet {
     }
 }
 
-/// `influence_of` gives the influence of the dependent resource. It is used if the document sets none.
+/// Expands a Colocation document into pairs of resources. If the document sets no `influence`, `influence_of` supplies
+/// the setting of the dependent resource.
 pub fn colocation_pairs(raw: &RawColocation, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
     if let Some(sets) = colocation_sets(raw) {
         return sets.pairs(influence_of);
@@ -106,16 +108,17 @@ fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
         members: raw.members.iter().map(resource_id).collect(),
         sequential: raw.sequential.unwrap_or(defaults::SET_IS_SEQUENTIAL),
         role: raw.role,
-        strength: raw.strength.map(|level| strength_and_weight(Some(level), raw.weight)),
+        strength: raw.strength.map(|strength| strength_and_weight(Some(strength), raw.weight)),
     }
 }
 
-/// A strength and its weight. Strengths that need no weight get 1.
-pub fn strength_and_weight(level: Option<Strength>, weight: Option<RawWeight>) -> (Strength, u32) {
-    let level = level.unwrap_or(defaults::STRENGTH);
-    match level {
-        Strength::Required | Strength::Forbidden => (level, 1),
-        Strength::Preferred | Strength::Avoid => (level, weight.map_or(defaults::WEIGHT, |weight| weight.0)),
+/// Fills in the defaults for a constraint's `strength` and `weight`. `Required` and `Forbidden` have no weight, and get
+/// 1.
+pub fn strength_and_weight(strength: Option<Strength>, weight: Option<RawWeight>) -> (Strength, u32) {
+    let strength = strength.unwrap_or(defaults::STRENGTH);
+    match strength {
+        Strength::Required | Strength::Forbidden => (strength, 1),
+        Strength::Preferred | Strength::Avoid => (strength, weight.map_or(defaults::WEIGHT, |weight| weight.0)),
     }
 }
 

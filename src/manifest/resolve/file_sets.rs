@@ -1,4 +1,4 @@
-//! Gathers the files of Resource and Files documents into sets.
+//! Collects the files of Resource and Files documents into file sets.
 
 use super::string_map;
 use crate::check::eligibility::selects_node;
@@ -13,14 +13,15 @@ use hafen_model::{
 };
 use std::collections::BTreeMap;
 
-/// The sets without their stamps, and the document of each of their parts.
+/// The file sets before they are rendered, so their digests are not filled in yet. `docs` has the documents that
+/// contribute to each file set.
 #[derive(Default)]
 pub struct CollectedFileSets<'a> {
     pub file_sets: FileSets,
     pub docs: BTreeMap<FileSetId, Vec<&'a Doc>>,
 }
 
-/// A mode as `chmod` takes it.
+/// Parses a file mode of three or four octal digits, such as `0640`.
 pub fn parse_mode(text: &str) -> Option<u32> {
     if !matches!(text.len(), 3 | 4) || text.starts_with('+') {
         return None;
@@ -28,8 +29,9 @@ pub fn parse_mode(text: &str) -> Option<u32> {
     u32::from_str_radix(text, 8).ok()
 }
 
-/// Collects all sets. `secrets` are those of the Files documents. The parameters and secrets of a unit move from the
-/// spec into its set, so that a change of them disturbs the unit only if a file changes. So do the secrets of a guest.
+/// Collects all file sets. `secrets` holds the secrets of the Files documents. The parameters and secrets of a systemd
+/// resource are moved from the spec into its file set, so that changing them affects the service only if a rendered
+/// file changes. The secrets of a guest are moved for the same reason.
 pub fn collect_file_sets<'a>(
     tree: &'a DocumentTree,
     sources: &[&SourceFile],
@@ -50,7 +52,7 @@ pub fn collect_file_sets<'a>(
             on_change: raw.on_change.as_ref().map(Into::into).unwrap_or_default(),
             promote_if: raw.promote_if.as_deref().map(command_line),
             rejoin: raw.rejoin.as_deref().map(command_line),
-            ..collected.empty_set_for(spec, &name)
+            ..collected.empty_file_set_for(spec, &name)
         };
         let Some(resource) = spec.resources.get_mut(&name) else { continue };
         let params = resource.params.clone();
@@ -77,10 +79,12 @@ pub fn collect_file_sets<'a>(
                 && raw.nodes.as_ref().is_none_or(|nodes| selects_node(nodes, node) == Some(true))
         });
         let (id, file_set) = match service {
-            Some(name) if raw.on_change.is_none() => (FileSetId::from(&name), collected.empty_set_for(spec, &name)),
+            Some(name) if raw.on_change.is_none() => {
+                (FileSetId::from(&name), collected.empty_file_set_for(spec, &name))
+            }
             service => {
                 let eligible_nodes = match &service {
-                    Some(name) => collected.empty_set_for(spec, name).eligible_nodes,
+                    Some(name) => collected.empty_file_set_for(spec, name).eligible_nodes,
                     None => selected_nodes.map(|(node, _)| (NodeId::new(node.name.as_str()), Vec::new())).collect(),
                 };
                 (
@@ -105,7 +109,7 @@ pub fn collect_file_sets<'a>(
 }
 
 impl<'a> CollectedFileSets<'a> {
-    fn empty_set_for(&self, spec: &Spec, name: &ResourceId) -> FileSet {
+    fn empty_file_set_for(&self, spec: &Spec, name: &ResourceId) -> FileSet {
         let eligible_nodes = self.file_sets.services.get(name).into_iter().flat_map(|service| &service.eligible_nodes);
         FileSet {
             service: Some(name.clone()),
@@ -119,7 +123,8 @@ impl<'a> CollectedFileSets<'a> {
         }
     }
 
-    /// Adds a part to a set. `file_set` is used only if the set does not exist yet.
+    /// Adds one document's files to the file set `id`. `file_set` is the initial value, used only if that file set does
+    /// not exist yet.
     fn add_part(&mut self, id: FileSetId, file_set: FileSet, doc: &'a Doc, part: FileSetPart) {
         self.docs.entry(id.clone()).or_default().push(doc);
         self.file_sets.sets.entry(id).or_insert(file_set).parts.push(part);

@@ -1,10 +1,10 @@
-//! Fills in the defaults.
+//! Converts validated documents to the [`Spec`], filling in defaults and inherited settings.
 //!
 //! Input → output: a [`DocumentTree`] without errors → the complete [`Spec`]. A setting of a resource comes from the
 //! first of these that has it: the resource, its group, its clone, the Cluster's defaults, the constructors in `model`.
 //! Operations are combined field by field.
 //!
-//! Deliberately absent: checks. This code runs only on trees without errors.
+//! Deliberately absent: checks. This code runs only on manifests without errors.
 
 pub mod constraints;
 pub mod file_sets;
@@ -14,9 +14,9 @@ pub mod topology;
 use super::SourceFile;
 use super::document::{Doc, DocumentTree, RawSpec};
 use super::schema::raw::{
-    Inherited, Profile, RawBundle, RawChangeWindow, RawClone, RawCluster, RawDuration, RawFencingDevice, RawLocation,
-    RawMount, RawName, RawNode, RawOperation, RawOperations, RawPromotable, RawQuantity, RawResource, RawSelector,
-    RawString, RawTicket,
+    InheritableSettings, Profile, RawBundle, RawChangeWindow, RawClone, RawCluster, RawDuration, RawFencingDevice,
+    RawLocation, RawMount, RawName, RawNode, RawOperation, RawOperations, RawPromotable, RawQuantity, RawResource,
+    RawSelector, RawString, RawTicket,
 };
 use super::schema::source::{RawReport, RawSecretFile};
 use super::yaml::tree::{SourceSpan, YamlNode};
@@ -34,17 +34,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use topology::ResourceTopology;
 
-/// A signature rule as it is written.
+/// The YAML node of the signature rule with this index in a Cluster document.
 pub fn signature_rule_node(doc: &Doc, index: usize) -> Option<&YamlNode> {
     doc.root.get_path(&["spec", "signatures", &index.to_string()])
 }
 
-/// The place of a signature rule in its document.
+/// The source span of a signature rule in its document.
 pub fn signature_rule_span(doc: &Doc, index: usize) -> SourceSpan {
     signature_rule_node(doc, index).map_or_else(|| doc.name_span(), YamlNode::head_span)
 }
 
-/// The spec of a tree without errors. It is None only if there is no Cluster document, and that is already an error.
+/// Builds the spec from manifests that have no errors. Returns `None` only if there is no Cluster document, which is
+/// itself an error.
 pub fn resolve(
     tree: &DocumentTree,
     topology: &ResourceTopology,
@@ -72,7 +73,8 @@ pub fn resolve(
 
 /// Adds the resources, groups, clones and bundles.
 fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopology) {
-    // Each of these documents has a rank.
+    // The rank is a document's index in declaration order. Every resource, group, clone and bundle has one, so the
+    // lookups below cannot fail.
     let ranks = tree.resource_ranks();
     for (doc, raw) in tree.resources() {
         let id = ResourceId::new(doc.name.as_str());
@@ -97,10 +99,11 @@ fn add_services(spec: &mut Spec, tree: &DocumentTree, topology: &ResourceTopolog
         let settings = SettingsChain::for_bundle(tree, raw);
         let bundle = resolve_bundle(raw, ranks[id.as_str()]);
         let placeholder_agent = AgentRef::Foreign { class: "other".into(), provider: None, name: String::new() };
-        let expanded = bundle.expand(&id, &inherited_resource(placeholder_agent, &settings, &spec.cluster));
-        spec.resources.extend(expanded.parts);
-        spec.groups.extend([expanded.group]);
-        spec.clones.insert(id.clone(), expanded.clone);
+        let expanded_bundle =
+            bundle.expand(&id, &resource_with_inherited_settings(placeholder_agent, &settings, &spec.cluster));
+        spec.resources.extend(expanded_bundle.parts);
+        spec.groups.extend([expanded_bundle.group]);
+        spec.clones.insert(id.clone(), expanded_bundle.clone);
         spec.bundles.insert(id, bundle);
     }
 }
@@ -114,8 +117,9 @@ fn agent_traits(tree: &DocumentTree, catalogue: &AgentCatalogue) -> BTreeMap<Age
     agents.filter(|(_, traits)| *traits != AgentTraits::default()).collect()
 }
 
-/// The settings that apply to a resource, the nearest document first.
-pub struct SettingsChain<'a>([Inherited<'a>; 4]);
+/// The inheritable settings of a resource in order of precedence: its own, its group's, its clone's, and the Cluster's
+/// defaults.
+pub struct SettingsChain<'a>([InheritableSettings<'a>; 4]);
 
 impl<'a> SettingsChain<'a> {
     pub fn for_resource(tree: &'a DocumentTree, topology: &ResourceTopology, name: &str, raw: &'a RawResource) -> Self {
@@ -125,32 +129,33 @@ impl<'a> SettingsChain<'a> {
     }
 
     pub fn for_bundle(tree: &'a DocumentTree, raw: &'a RawBundle) -> Self {
-        Self([raw.inherited(), Inherited::default(), Inherited::default(), cluster_defaults(tree)])
+        Self([raw.inherited(), InheritableSettings::default(), InheritableSettings::default(), cluster_defaults(tree)])
     }
 
-    pub fn first_set<T>(&self, field: impl Fn(&Inherited<'a>) -> Option<T>) -> Option<T> {
+    pub fn first_configured<T>(&self, field: impl Fn(&InheritableSettings<'a>) -> Option<T>) -> Option<T> {
         self.0.iter().find_map(field)
     }
 
     /// The `quorumLoss` of the resource, its group, its clone or the Cluster's defaults. The Cluster's own field
     /// `quorumLoss` is not included.
     pub fn quorum_loss(&self) -> Option<QuorumLoss> {
-        self.first_set(|level| level.quorum_loss)
+        self.first_configured(|inherited| inherited.quorum_loss)
     }
 
     pub fn failure_threshold(&self) -> Option<u32> {
-        self.first_set(|level| level.failure.and_then(|failure| failure.threshold))
+        self.first_configured(|inherited| inherited.failure.and_then(|failure| failure.threshold))
     }
 
     pub fn failure_timeout(&self) -> Option<Duration> {
-        self.first_set(|level| level.failure.and_then(|failure| failure.timeout)).map(|time| time.0)
+        self.first_configured(|inherited| inherited.failure.and_then(|failure| failure.timeout)).map(|time| time.0)
     }
 
     pub fn is_in_maintenance(&self) -> bool {
-        self.first_set(|level| level.maintenance).unwrap_or(false)
+        self.first_configured(|inherited| inherited.maintenance).unwrap_or(false)
     }
 
-    /// The settings of an operation, combined field by field. None: no document configures it.
+    /// The settings of an operation. Each field comes from the first document in the chain that sets it. Returns `None`
+    /// if no document configures the operation.
     pub fn operation(&self, name: OpName) -> Option<RawOperation> {
         self.merge_operation(|operations| {
             operations.configured().find(|(other, _)| *other == name).map(|(_, operation)| operation)
@@ -160,17 +165,17 @@ impl<'a> SettingsChain<'a> {
     fn merge_operation(&self, select: impl Fn(&'a RawOperations) -> Option<&'a RawOperation>) -> Option<RawOperation> {
         let mut merged: Option<RawOperation> = None;
         for operation in self.0.iter().filter_map(|inherited| select(inherited.operations?)) {
-            let unset = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
-            let combined = merged.get_or_insert(unset);
-            combined.interval = combined.interval.or(operation.interval);
-            combined.timeout = combined.timeout.or(operation.timeout);
-            combined.on_fail = combined.on_fail.or(operation.on_fail);
-            combined.depth = combined.depth.or(operation.depth);
+            let empty_operation = RawOperation { interval: None, timeout: None, on_fail: None, depth: None };
+            let merged_operation = merged.get_or_insert(empty_operation);
+            merged_operation.interval = merged_operation.interval.or(operation.interval);
+            merged_operation.timeout = merged_operation.timeout.or(operation.timeout);
+            merged_operation.on_fail = merged_operation.on_fail.or(operation.on_fail);
+            merged_operation.depth = merged_operation.depth.or(operation.depth);
         }
         merged
     }
 
-    /// The depths of the monitors, and the settings of the deep monitor.
+    /// The check depth (`OCF_CHECK_LEVEL`) of each monitor operation, and the settings of `monitorDeep`.
     pub fn depths(&self) -> MonitorDepths {
         let deep = self.merge_operation(|operations| operations.monitor_deep.as_ref()).map(|raw| DeepMonitor {
             interval: duration_or(raw.interval, DeepMonitor::DEFAULT_INTERVAL),
@@ -185,21 +190,22 @@ impl<'a> SettingsChain<'a> {
     }
 }
 
-/// What the group or clone with this name sets for its resources.
-fn inheritable_settings<'a>(tree: &'a DocumentTree, kind: Kind, name: Option<&str>) -> Inherited<'a> {
-    // If the name is taken twice, `find` can return a document of another kind.
+/// The settings that the group or clone with this name passes on to its resources.
+fn inheritable_settings<'a>(tree: &'a DocumentTree, kind: Kind, name: Option<&str>) -> InheritableSettings<'a> {
+    // Resources, groups and clones share a namespace. With a duplicate name, `find` can return a document of another
+    // kind.
     let doc = name.and_then(|name| tree.find(kind, name)).filter(|doc| doc.kind == kind);
     match doc.and_then(|doc| doc.spec.as_ref()) {
         Some(RawSpec::Group(group)) => group.inherited(),
         Some(RawSpec::Clone(clone)) => clone.inherited(),
-        _ => Inherited::default(),
+        _ => InheritableSettings::default(),
     }
 }
 
-fn cluster_defaults(tree: &DocumentTree) -> Inherited<'_> {
+fn cluster_defaults(tree: &DocumentTree) -> InheritableSettings<'_> {
     match tree.cluster().and_then(|cluster| cluster.defaults.as_ref()) {
         Some(defaults) => defaults.inherited(),
-        None => Inherited::default(),
+        None => InheritableSettings::default(),
     }
 }
 
@@ -213,7 +219,7 @@ fn number_map(map: &Option<BTreeMap<String, RawQuantity>>) -> BTreeMap<String, i
     map.iter().flatten().map(|(key, value)| (key.clone(), value.0)).collect()
 }
 
-/// The place of each document. Scenarios are left out, because a cluster does not read them.
+/// The source span of each document. Scenarios are left out, because a cluster does not read them.
 fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<ObjectRef, Origin> {
     let mut origins = BTreeMap::new();
     for doc in tree.docs.iter().filter(|doc| doc.kind != Kind::Scenario) {
@@ -269,7 +275,7 @@ fn resolve_cluster(name: &str, raw: &RawCluster) -> Cluster {
             stable: duration_or(raw.stable, CommitConfirmation::DEFAULT_STABLE_TIME),
             by: raw.by.unwrap_or_default(),
         }),
-        // `resolve` fills in the signatures, because they need their place in the file.
+        // `resolve` fills in the signatures, because each rule needs its source location.
         ..defaults
     }
 }
@@ -318,7 +324,7 @@ fn resolve_report_target(cluster_name: &str, raw: &RawReport) -> ForgeReportTarg
     }
 }
 
-/// The lease times of the Cluster, with defaults filled in.
+/// The Cluster's `watchdog` settings (the lease duration and related timeouts), with defaults filled in.
 pub fn lease_timing(cluster: &RawCluster) -> LeaseTiming {
     let defaults = LeaseTiming::DEFAULT;
     let Some(raw) = &cluster.watchdog else { return defaults };
@@ -340,7 +346,7 @@ fn resolve_node(doc: &Doc, raw: &RawNode) -> NodeDefinition {
         addresses: raw.addresses.iter().flatten().map(|address| address.0).collect(),
         labels: doc.labels.clone(),
         capacity: number_map(&raw.capacity),
-        fencing: raw.fencing.iter().flatten().map(|level| device_ids(level)).collect(),
+        fencing: raw.fencing.iter().flatten().map(|fencing_level| device_ids(fencing_level)).collect(),
     }
 }
 
@@ -401,7 +407,8 @@ fn resolve_mount(raw: &RawMount) -> BundleMount {
     }
 }
 
-/// None only if the agent's name is invalid, which the schema check refuses.
+/// Converts a Resource document to the model. Returns `None` only for an invalid agent name, which the schema check has
+/// already refused.
 fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Cluster, rank: u32) -> Option<Resource> {
     Some(Resource {
         params: string_map(&raw.params),
@@ -409,12 +416,13 @@ fn resolve_resource(raw: &RawResource, settings: &SettingsChain, cluster: &Clust
         rank,
         inside: raw.inside.as_ref().map(resource_id),
         max_outage: raw.max_outage.map(|time| time.0),
-        ..inherited_resource(raw.agent.parse().ok()?, settings, cluster)
+        ..resource_with_inherited_settings(raw.agent.parse().ok()?, settings, cluster)
     })
 }
 
-/// The settings that a resource can inherit.
-fn inherited_resource(agent: AgentRef, settings: &SettingsChain, cluster: &Cluster) -> Resource {
+/// Builds a [`Resource`] with all inheritable settings resolved. Fields that cannot be inherited, such as `params`,
+/// have their defaults.
+fn resource_with_inherited_settings(agent: AgentRef, settings: &SettingsChain, cluster: &Cluster) -> Resource {
     let fencing_enabled = cluster.fencing.enabled;
     let defaults = Resource::new(agent);
     let requires = defaults::requires(fencing_enabled);
@@ -424,21 +432,24 @@ fn inherited_resource(agent: AgentRef, settings: &SettingsChain, cluster: &Clust
             threshold: settings.failure_threshold().unwrap_or(defaults.failure.threshold),
             timeout: settings.failure_timeout().unwrap_or(defaults.failure.timeout),
         },
-        stickiness: settings.first_set(|level| level.stickiness).unwrap_or(defaults.stickiness),
-        priority: settings.first_set(|level| level.priority).unwrap_or(defaults.priority),
-        target_role: settings.first_set(|level| level.target_role).unwrap_or(defaults.target_role),
-        managed: settings.first_set(|level| level.managed).unwrap_or(defaults.managed),
-        maintenance: settings.first_set(|level| level.maintenance).unwrap_or(defaults.maintenance),
-        requires: settings.first_set(|level| level.requires).unwrap_or(requires),
+        stickiness: settings.first_configured(|inherited| inherited.stickiness).unwrap_or(defaults.stickiness),
+        priority: settings.first_configured(|inherited| inherited.priority).unwrap_or(defaults.priority),
+        target_role: settings.first_configured(|inherited| inherited.target_role).unwrap_or(defaults.target_role),
+        managed: settings.first_configured(|inherited| inherited.managed).unwrap_or(defaults.managed),
+        maintenance: settings.first_configured(|inherited| inherited.maintenance).unwrap_or(defaults.maintenance),
+        requires: settings.first_configured(|inherited| inherited.requires).unwrap_or(requires),
         quorum_loss: settings.quorum_loss().unwrap_or(cluster.quorum_loss),
-        migratable: settings.first_set(|level| level.migratable).unwrap_or(defaults.migratable),
-        multiple_active: settings.first_set(|level| level.multiple_active).unwrap_or(defaults.multiple_active),
-        influence: settings.first_set(|level| level.influence).unwrap_or(defaults.influence),
+        migratable: settings.first_configured(|inherited| inherited.migratable).unwrap_or(defaults.migratable),
+        multiple_active: settings
+            .first_configured(|inherited| inherited.multiple_active)
+            .unwrap_or(defaults.multiple_active),
+        influence: settings.first_configured(|inherited| inherited.influence).unwrap_or(defaults.influence),
         ..defaults
     }
 }
 
-/// All configured operations, and always start, stop and monitor.
+/// The settings of a resource's operations. Start, stop and monitor are always included; other operations only if they
+/// are configured.
 fn resource_operations(
     settings: &SettingsChain,
     agent: &AgentRef,
@@ -458,15 +469,15 @@ fn resource_operations(
     ];
     let mut operations = BTreeMap::new();
     for name in ALL_OPERATIONS {
-        let configured = settings.operation(name);
-        if configured.is_none() && !matches!(name, OpName::Start | OpName::Stop | OpName::Monitor) {
+        let configured_operation = settings.operation(name);
+        if configured_operation.is_none() && !matches!(name, OpName::Start | OpName::Stop | OpName::Monitor) {
             continue;
         }
         let defaults = OperationSettings {
             timeout: OperationSettings::default_timeout(agent, name),
             ..OperationSettings::new(name, fencing_enabled)
         };
-        let interval = configured.as_ref().and_then(|operation| operation.interval);
+        let interval = configured_operation.as_ref().and_then(|operation| operation.interval);
         let operation = OperationSettings {
             // Only monitors are repeated. An interval for another operation has no effect (HA0514).
             interval: if defaults.interval.is_zero() {
@@ -474,8 +485,11 @@ fn resource_operations(
             } else {
                 duration_or(interval, defaults.interval)
             },
-            timeout: duration_or(configured.as_ref().and_then(|operation| operation.timeout), defaults.timeout),
-            on_fail: configured.and_then(|operation| operation.on_fail).unwrap_or(defaults.on_fail),
+            timeout: duration_or(
+                configured_operation.as_ref().and_then(|operation| operation.timeout),
+                defaults.timeout,
+            ),
+            on_fail: configured_operation.and_then(|operation| operation.on_fail).unwrap_or(defaults.on_fail),
         };
         operations.insert(name, operation);
     }

@@ -9,7 +9,7 @@ use crate::schema::raw::{RawCalendar, RawRule};
 use crate::yaml::tree::SourceSpan;
 use hafen_model::{CalendarRange, Field, LabelComparison, Operator, Rule};
 
-/// None only for rules that [`check`] refuses.
+/// Converts the `rule` of a Location to the model. Returns `None` only for rules that [`check`] refuses.
 pub fn resolve_rule(raw: &RawRule) -> Option<Rule> {
     if let Some(rules) = &raw.all {
         return resolve_rules(rules).map(Rule::All);

@@ -46,7 +46,10 @@ impl<'a> ResourceTopology<'a> {
         for (doc, clone) in tree.clones() {
             topology.clones.entry(&doc.name).or_insert(clone);
             // Ignore clones of clones, which are refused anyway. So no chain here is longer than two steps.
-            if tree.find(Kind::Clone, &clone.resource.0).is_none_or(|cloned| cloned.kind != Kind::Clone) {
+            if tree
+                .find(Kind::Clone, &clone.resource.0)
+                .is_none_or(|cloned_resource| cloned_resource.kind != Kind::Clone)
+            {
                 topology.clone_of.entry(&clone.resource.0).or_insert(&doc.name);
             }
         }
@@ -74,7 +77,8 @@ impl<'a> ResourceTopology<'a> {
         Some((clone, self.clones.get(clone)?))
     }
 
-    /// The names under which constraints apply to a resource: its own, and those of its group, clone and bundle.
+    /// The name of a resource, and the names of its group, clone and bundle. A constraint on any of them applies to the
+    /// resource.
     pub fn self_and_containers<'n>(&self, resource: &'n str) -> Vec<&'n str>
     where
         'a: 'n,
@@ -83,8 +87,9 @@ impl<'a> ResourceTopology<'a> {
         [Some(resource), self.group_of(resource), clone, self.bundle_of(resource)].into_iter().flatten().collect()
     }
 
-    /// The outermost container of a name: its clone, otherwise its group, otherwise itself.
-    pub fn outermost<'n>(&self, name: &'n str) -> &'n str
+    /// The name of the clone, bundle or group that contains this resource, in that order of preference. Returns `name`
+    /// itself if there is none.
+    pub fn outermost_container<'n>(&self, name: &'n str) -> &'n str
     where
         'a: 'n,
     {
@@ -110,9 +115,9 @@ impl<'a> ResourceTopology<'a> {
 
     /// Whether `outer` is a group or clone that contains `inner`.
     pub fn contains(&self, outer: &str, inner: &str) -> bool {
-        let cloned = self.clones.get(outer).map(|clone| clone.resource.0.as_str());
-        cloned == Some(inner)
+        let cloned_resource = self.clones.get(outer).map(|clone| clone.resource.0.as_str());
+        cloned_resource == Some(inner)
             || self.bundle_of(inner) == Some(outer)
-            || self.group_of(inner).is_some_and(|group| group == outer || cloned == Some(group))
+            || self.group_of(inner).is_some_and(|group| group == outer || cloned_resource == Some(group))
     }
 }

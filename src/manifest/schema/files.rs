@@ -1,4 +1,4 @@
-//! The fields about rendered files, as written.
+//! The manifest fields for configuration files that hafen renders, before defaults are applied.
 
 use super::raw::{RawName, RawSecret, RawSelector, RawString, documents};
 use hafen_model::{CommandLine, Delimiters, OnChange};
@@ -7,40 +7,42 @@ use serde::Deserialize;
 use std::collections::BTreeMap;
 
 documents! {
-    /// Files that are written to nodes, or that are added to those of a resource.
+    /// Configuration files that are written to selected nodes, or added to the files of a resource.
     struct RawFiles {
         /// The nodes that get the files: names or `matchLabels`; default all, witnesses too.
         nodes: Option<RawSelector>,
-        /// Replaces `nodes`: the files join those of this resource, with its check and its `onChange`.
+        /// An alternative to `nodes`: the files are added to this resource's file set, and share its `check` and
+        /// `onChange`.
         resource: Option<RawName>,
-        /// Texts for the templates.
+        /// String values that the templates can use.
         params: Option<BTreeMap<String, RawString>>,
         /// Secrets for the templates.
         secrets: Option<BTreeMap<String, RawSecret>>,
         /// The files, by absolute path.
         files: BTreeMap<String, RawFile>,
-        /// A command that must succeed within 10s, with the new files in place for it alone.
+        /// A command that validates new files before they are installed, and must succeed within 10s. Only this command
+        /// sees the new files at their final paths.
         check: Option<Vec<RawString>>,
-        /// A command that runs after the files have changed, or Ignore. With `resource`, it replaces that one's
-        /// `onChange` for these files.
+        /// A command that runs after the files have changed, or Ignore. With `resource`, it is used for these files
+        /// instead of the resource's `onChange`.
         on_change: Option<RawOnChange>,
     }
 
-    /// One file.
+    /// One configuration file: its template, owner and permissions.
     struct RawFile {
         /// A Jinja2 template, by its path relative to this manifest. Its name must not end in `.yaml`: use `.yaml.j2`.
         template: Option<String>,
-        /// Replaces `template`: the template itself.
+        /// The template's text, written inline as an alternative to `template`.
         text: Option<String>,
-        /// A name or a number; default root.
+        /// The user that owns the file, as a name or a UID; default root.
         owner: Option<RawString>,
-        /// A name or a number; default root.
+        /// The group of the file, as a name or a GID; default root.
         group: Option<RawString>,
-        /// Octal, in quotes; default "0644", or "0600" if the template reads a secret.
+        /// The file's permissions, in octal and in quotes; default "0644", or "0600" if the template reads a secret.
         mode: Option<RawString>,
         /// How the template marks its expressions; default Braces.
         delimiters: Option<Delimiters>,
-        /// True: an existing file may be replaced, and is restored when this entry is removed. Default false.
+        /// Whether hafen may replace an existing file, which it restores when this entry is removed; default false.
         adopt: Option<bool>,
     }
 }
@@ -48,6 +50,7 @@ documents! {
 #[derive(Debug, Clone, PartialEq, Deserialize, JsonSchema)]
 #[serde(untagged)]
 pub enum RawOnChange {
+    // A keyword such as `Restart`, as opposed to a command.
     Word(Reaction),
     Command(Vec<RawString>),
 }

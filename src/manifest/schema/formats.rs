@@ -58,7 +58,7 @@ pub(super) fn check_format(format: &str, text: &str) -> Result<(), FormatError> 
     Ok(())
 }
 
-/// Whether a text matches [`NAME_PATTERN`].
+/// Whether a string matches [`NAME_PATTERN`].
 pub(super) fn is_valid_name(text: &str) -> bool {
     text.len() <= 128
         && text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '_')

@@ -4,7 +4,7 @@
 //! use them. `structure` checks documents against them. The directory `schemas/` holds a copy, and a test checks that
 //! the copy is current.
 //!
-//! Invariant: the schemas never allow `null`, because a field without a value is refused. The schemas in files allow
+//! Invariant: the schemas never allow `null`, because a field without a value is refused. The exported schemas allow
 //! `${name}` wherever the value of a variable is possible, because editors see the documents before their overlay is
 //! applied.
 
@@ -71,7 +71,7 @@ impl ManifestSchemas {
         self.kinds.get(&kind).unwrap_or(&Value::Null)
     }
 
-    /// A type that several schemas use, by the name of its Rust type.
+    /// The shared schema definition (an entry of `$defs`) for the Rust type with this name.
     #[cfg(test)]
     pub fn definition(&self, name: &str) -> &Value {
         &self.definitions[name]
@@ -88,8 +88,8 @@ impl ManifestSchemas {
         for _ in 0..8 {
             if let Some(definition) = referenced_name(schema).and_then(|name| self.definitions.get(name)) {
                 schema = definition;
-            } else if let Some([only]) = schema["anyOf"].as_array().map(Vec::as_slice) {
-                schema = only;
+            } else if let Some([only_choice]) = schema["anyOf"].as_array().map(Vec::as_slice) {
+                schema = only_choice;
             } else {
                 break;
             }
@@ -132,14 +132,14 @@ pub fn json_schemas() -> BTreeMap<String, Value> {
 
 /// The definitions that a schema refers to, directly or through other definitions.
 fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Map<String, Value> {
-    let mut reached = Map::new();
+    let mut reached_definitions = Map::new();
     let mut queue = vec![schema];
     while let Some(value) = queue.pop() {
         match value {
             Value::Object(fields) => {
                 if let Some((name, definition)) =
                     referenced_name(value).and_then(|name| definitions.get_key_value(name))
-                    && reached.insert(name.clone(), definition.clone()).is_none()
+                    && reached_definitions.insert(name.clone(), definition.clone()).is_none()
                 {
                     queue.push(definition);
                 }
@@ -149,7 +149,7 @@ fn reachable_definitions(schema: &Value, definitions: &Map<String, Value>) -> Ma
             Value::Null | Value::Bool(_) | Value::Number(_) | Value::String(_) => {}
         }
     }
-    reached
+    reached_definitions
 }
 
 /// The name of the definition in a schema's `$ref`.
@@ -162,8 +162,7 @@ const VARIABLE_REFERENCE: &str = "Reference";
 /// Definitions that only Overlay documents use. Their own fields cannot contain variables.
 const OVERLAY_DEFINITIONS: [&str; 5] = ["RawOverlay", "RawVariable", "VariableType", "RawPatch", "RawTarget"];
 
-/// Also allows `${name}` in place of a single value or a list of single values. Fields that accept any text need no
-/// change.
+/// Also allows `${name}` in place of a scalar or a list of scalars. Fields that accept any text need no change.
 fn allow_variable_references(schema: &mut Value) {
     let Value::Object(fields) = schema else { return };
     let type_name = fields.get("type").and_then(Value::as_str);
@@ -173,7 +172,7 @@ fn allow_variable_references(schema: &mut Value) {
         || matches!(type_name, Some("integer" | "boolean" | "array"))
         || (type_name == Some("string") && is_restricted);
     let accepts_any_text = fields.get("pattern").and_then(Value::as_str) == Some("^");
-    // First the inner schemas. After a schema is wrapped, its inside is not visited again.
+    // Process the nested schemas first, before this schema is wrapped in an `anyOf` below.
     for key in ["items", "additionalProperties"] {
         if let Some(inner) = fields.get_mut(key) {
             allow_variable_references(inner);
@@ -188,11 +187,11 @@ fn allow_variable_references(schema: &mut Value) {
     if is_simple_value && !accepts_any_text {
         let description = fields.remove("description");
         let reference = json!({ "$ref": format!("#/$defs/{VARIABLE_REFERENCE}") });
-        let mut wrapped = json!({ "anyOf": [schema.take(), reference] });
-        if let (Some(description), Value::Object(fields)) = (description, &mut wrapped) {
+        let mut wrapped_schema = json!({ "anyOf": [schema.take(), reference] });
+        if let (Some(description), Value::Object(fields)) = (description, &mut wrapped_schema) {
             fields.insert("description".into(), description);
         }
-        *schema = wrapped;
+        *schema = wrapped_schema;
     }
 }
 
@@ -202,9 +201,9 @@ fn forbid_null(schema: &mut Value) {
         Value::Object(fields) => {
             if let Some(Value::Array(types)) = fields.get_mut("type") {
                 types.retain(|name| name != "null");
-                if let [only] = types.as_slice() {
-                    let only = only.clone();
-                    fields.insert("type".into(), only);
+                if let [only_choice] = types.as_slice() {
+                    let only_choice = only_choice.clone();
+                    fields.insert("type".into(), only_choice);
                 }
             }
             if let Some(Value::Array(choices)) = fields.get_mut("anyOf") {

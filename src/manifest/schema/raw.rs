@@ -44,9 +44,9 @@ macro_rules! inheritable {
             $(#[$meta])*
             struct $name {
                 $($(#[$field_meta])* $field: $type,)*
-                /// Intervals, time-outs and reactions to failures, by operation.
+                /// Intervals, timeouts and reactions to failures, by operation.
                 operations: Option<RawOperations>,
-                /// When repeated failures ban the resource from a node.
+                /// The failure policy: after how many failures the resource leaves a node, and when failures expire.
                 failure: Option<RawFailure>,
                 /// How strongly the resource prefers to stay on its current node; default 1.
                 #[schemars(range(min = -1_000_000, max = 1_000_000))]
@@ -57,9 +57,10 @@ macro_rules! inheritable {
                 priority: Option<i32>,
                 /// The highest role that the resource may have; default Started.
                 target_role: Option<TargetRole>,
-                /// False: the resource is monitored, but neither started nor stopped. Default true.
+                /// Whether hafen starts and stops the resource; default true. An unmanaged resource is only monitored.
                 managed: Option<bool>,
-                /// True: the resource is not even monitored. Default false.
+                /// Whether the resource is in maintenance, where hafen does not start, stop or monitor it; default
+                /// false.
                 maintenance: Option<bool>,
                 /// What must be true before a start; default Fencing if fencing is enabled, otherwise Quorum.
                 requires: Option<Requires>,
@@ -67,16 +68,17 @@ macro_rules! inheritable {
                 quorum_loss: Option<QuorumLoss>,
                 /// Whether the resource can move to another node while it runs; default false.
                 migratable: Option<bool>,
-                /// What happens when more copies run than are allowed; default StopStart.
+                /// What happens when more replicas run than are allowed; default StopStart.
                 multiple_active: Option<MultipleActive>,
-                /// Whether the resource may cause a move of a running resource that it depends on; default Always.
+                /// Whether this resource may cause a running resource that it is colocated with to move; default
+                /// Always.
                 influence: Option<Influence>,
             }
         }
         impl $name {
             /// The fields that a resource can inherit.
-            pub fn inherited(&self) -> Inherited<'_> {
-                Inherited {
+            pub fn inherited(&self) -> InheritableSettings<'_> {
+                InheritableSettings {
                     operations: self.operations.as_ref(),
                     failure: self.failure,
                     stickiness: self.stickiness,
@@ -98,7 +100,7 @@ pub(super) use inheritable;
 
 /// The inheritable fields, as set in one document: a Resource, its Group, its Clone or the Cluster's defaults.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Inherited<'a> {
+pub struct InheritableSettings<'a> {
     pub operations: Option<&'a RawOperations>,
     pub failure: Option<RawFailure>,
     pub stickiness: Option<i32>,
@@ -119,42 +121,43 @@ inheritable! {
 
     /// One service.
     struct RawResource {
-        /// The agent: `ocf:PROVIDER:TYPE` or `systemd:UNIT`. Agents of other classes (`CLASS:TYPE`) are planned, but
-        /// not run.
+        /// The agent: `ocf:PROVIDER:TYPE` or `systemd:UNIT`. Agents of other classes (`CLASS:TYPE`) can appear in
+        /// plans, but are never run.
         #[schemars(extend("format" = "hafen-agent"))]
         agent: String,
         /// Parameters of the agent. All values are strings.
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// An address that follows the service, such as `192.0.2.10/24`: up before it starts, or with its promoted
-        /// copy. It stands for a resource `NAME-address`, which `hafen render` shows.
+        /// A floating IP address such as `192.0.2.10/24`, which comes up before the service starts, or follows a
+        /// clone's primary. hafen generates a resource `NAME-address` for it, which `hafen render` shows.
         address: Option<String>,
         /// Files that are rendered on each node that may run the service, by absolute path. Their templates see
         /// `params` and `secrets`.
         files: Option<BTreeMap<String, RawFile>>,
-        /// A command that must succeed within 10s, with the new files in place for it alone.
+        /// A command that validates new files before they are installed, and must succeed within 10s. Only this command
+        /// sees the new files at their final paths.
         check: Option<Vec<RawString>>,
-        /// What makes the running service read changed files, and how a systemd unit changes its role: Restart
-        /// (default), Reload, Ignore, or a command.
+        /// How the running service picks up changed files: Restart (default), Reload, Ignore, or a command. A
+        /// promotable systemd unit also changes its role in this way.
         on_change: Option<RawOnChange>,
-        /// A command that succeeds if this copy has all that the promoted one has. Only such a copy is promoted.
+        /// A command that succeeds if this replica has caught up with the primary. Only such a replica is promoted.
         promote_if: Option<Vec<RawString>>,
-        /// A command that runs before a copy starts, if another one was promoted since it last ran.
+        /// A command that runs before a replica starts, if another replica was promoted since this one last ran.
         rejoin: Option<Vec<RawString>>,
         /// How much of a node's capacity the resource needs.
         utilization: Option<BTreeMap<String, RawQuantity>>,
-        /// The resource (a virtual machine or a container) inside which this one runs; planned, but not run. This one
-        /// starts later on the same node, and if it fails, the outer resource is restarted.
+        /// The virtual machine or container resource inside which this resource runs; supported in plans only. This
+        /// resource starts after the outer one on the same node, and its failure restarts the outer one.
         inside: Option<RawName>,
-        /// The longest time that the resource may be down when it fails or its node is lost; a longer possible time is
-        /// reported as a finding. With `monitorDeep`, a failure may last until that monitor has run.
+        /// The longest acceptable downtime after the resource fails or its node is lost; validation reports an error if
+        /// the worst case is longer. With `monitorDeep`, the worst case includes the wait for that monitor.
         max_outage: Option<RawDuration>,
     }
 
-    /// Replicated containers. Each replica has its own address, its own connection and one copy of the resource inside.
-    /// Planned, but not run. The settings here apply to the address, the container and the connection; the resource
-    /// inside has its own settings.
+    /// Replicated containers. Each replica has its own address, its own connection and one replica of the resource
+    /// inside. Bundles can appear in plans, but are never run. The settings here apply to the address, the container
+    /// and the connection; the resource inside has its own settings.
     struct RawBundle {
         container: RawContainer,
         /// The addresses of the containers, and how the cluster connects to them.
@@ -165,7 +168,8 @@ inheritable! {
         resource: Option<RawName>,
         /// Resources that depend on the bundle wait only for the replica on their own node; default false.
         interleave: Option<bool>,
-        /// Whose attributes hold the promotion scores of the resource inside; default Inside.
+        /// Which node's attributes hold the promotion scores of the inner resource: the container's or its host's;
+        /// default Inside.
         scores_of: Option<ScoresOf>,
     }
 
@@ -175,28 +179,28 @@ inheritable! {
         members: Vec<RawName>,
     }
 
-    /// Several copies of one resource or group.
+    /// Several replicas of one resource or group.
     struct RawClone {
         /// The name of a resource or a group.
         resource: RawName,
-        /// The largest number of copies; default one per node.
+        /// The maximum number of replicas; default one per node.
         #[schemars(range(max = 10_000))]
         max: Option<u32>,
-        /// The largest number of copies on one node; default 1.
+        /// The maximum number of replicas on one node; default 1.
         #[schemars(range(max = 10_000))]
         per_node: Option<u32>,
-        /// Allows some of the copies to be promoted.
+        /// Allows some of the replicas to be promoted.
         promotable: Option<RawPromotable>,
-        /// The agents of all copies are notified about operations on the other copies; default false.
+        /// The agents of all replicas are notified about operations on the other replicas; default false.
         notify: Option<bool>,
-        /// Resources that depend on the clone wait only for the copy on their own node; default false.
+        /// Resources that depend on the clone wait only for the replica on their own node; default false.
         interleave: Option<bool>,
-        /// Copies start one after the other; default false.
+        /// Replicas start one after the other; default false.
         ordered: Option<bool>,
-        /// Each copy is a different service, identified by its number; default false.
+        /// Each replica is a different service, identified by its number; default false.
         globally_unique: Option<bool>,
-        /// The number of running copies after which dependent resources may start; default: they wait for all copies
-        /// that are starting.
+        /// The number of running replicas after which dependent resources may start; default: they wait for all
+        /// replicas that are starting.
         #[schemars(range(min = 1))]
         enough: Option<u32>,
     }
@@ -223,15 +227,15 @@ documents! {
         quorum_loss: Option<QuorumLoss>,
         /// How long a known node may stay silent after the cluster starts, before it is fenced; default 2m.
         join_grace: Option<RawDuration>,
-        /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Those that
-        /// it stops with `targetRole: Stopped` do not count.
+        /// A push that stops more resources than this needs the push option `-o allow-removals`; default 5. Resources
+        /// stopped with `targetRole: Stopped` do not count.
         max_removals: Option<u32>,
-        /// True (default): resources may run on every node unless a constraint forbids it. False: they run only on
-        /// nodes that a constraint allows.
+        /// Whether resources may run on every node unless a constraint forbids it; default true. If false, they run
+        /// only on nodes that a constraint allows.
         symmetric: Option<bool>,
         /// How the capacity of nodes influences the choice of a node; default Spread.
         placement: Option<Placement>,
-        /// What the sum of a node's scores means; default Plain. `hafen import pacemaker` sets Pacemaker.
+        /// How placement scores are interpreted; default Plain. `hafen import pacemaker` sets this to Pacemaker.
         scoring: Option<Scoring>,
         /// A git repository that the cluster fetches from. Pushes to the nodes are still possible.
         source: Option<Box<RawSource>>,
@@ -248,19 +252,19 @@ documents! {
         confirmation: Option<RawConfirmation>,
         /// What happens to an instance that runs on a node where the cluster did not start it; default Correct.
         drift_policy: Option<DriftPolicy>,
-        /// When a commit may restart, move or stop services; default: at any time. Recovery from failures ignores the
-        /// windows.
+        /// When a commit may restart, move or stop services; default: at any time. Recovery from failures happens at
+        /// any time.
         #[schemars(length(max = 50))]
         change_windows: Option<Vec<RawChangeWindow>>,
-        /// What the disks of guests are filled with, and their CD-ROMs, by name.
+        /// The disk images and CD-ROM images that guests can use, by name.
         images: Option<BTreeMap<String, RawImage>>,
-        /// How the hosts of guests reach each other for DRBD and live moves.
+        /// How the hosts of guests connect to each other for DRBD replication and live migration.
         hosts: Option<RawHosts>,
         /// Default settings for all resources.
         defaults: Option<RawDefaults>,
     }
 
-    /// A span of time that repeats on the given days.
+    /// A recurring time window in which commits may restart, move or stop services.
     struct RawChangeWindow {
         /// The days on which the window opens; default: every day.
         days: Option<Vec<Weekday>>,
@@ -272,19 +276,21 @@ documents! {
         time_zone: Option<TimeZoneName>,
     }
 
-    /// When a new commit counts as good.
+    /// The conditions under which a commit on trial is confirmed, and so not rolled back.
     struct RawConfirmation {
-        /// How long after it was accepted a commit must be confirmed at the latest; default 10m.
+        /// The time within which a commit must be confirmed after it was accepted; default 10m.
         deadline: Option<RawDuration>,
-        /// How long everything must be healthy without a break; default 10s.
+        /// How long the cluster must stay healthy without interruption before the commit counts as healthy; default
+        /// 10s.
         stable: Option<RawDuration>,
         /// Who confirms a commit; default Health.
         by: Option<ConfirmedBy>,
     }
 
-    /// Either a profile, or both times.
+    /// The timing of failure detection: either a `profile`, or `heartbeat` and `suspectAfter`.
     struct RawDetection {
-        /// Default: a heartbeat of 100ms, suspect after 1500ms. Fast: 50ms and 400ms.
+        /// A preset for both times. Default sends a heartbeat every 100ms and suspects a node after 1500ms; Fast uses
+        /// 50ms and 400ms.
         profile: Option<Profile>,
         /// How often each node sends a heartbeat.
         heartbeat: Option<RawDuration>,
@@ -294,10 +300,10 @@ documents! {
 
     /// How lost nodes are switched off.
     struct RawFencing {
-        /// Default true. False: a lost node is never switched off, and its resources stay blocked until it is back or
-        /// an operator confirms that it is off.
+        /// Whether lost nodes are fenced; default true. Without fencing, the resources of a lost node stay blocked
+        /// until it is back or an operator confirms that it is off.
         enabled: Option<bool>,
-        /// How long one attempt may take: one level with all its devices. Default 60s.
+        /// How long one fencing attempt may take, that is, one fencing level with all its devices; default 60s.
         timeout: Option<RawDuration>,
         /// What a fencing device does with a node; default Reboot.
         action: Option<FencingAction>,
@@ -313,19 +319,19 @@ documents! {
         when: Option<FenceWhen>,
     }
 
-    /// How long each step may take until a silent node has certainly stopped everything.
+    /// The timing of fencing by watchdog. These times bound how long an isolated node can keep running its resources.
     struct RawWatchdog {
         /// How long after its last acknowledged heartbeat a node counts as off; default 12s.
         lease_ttl: Option<RawDuration>,
         /// A node whose heartbeats were not acknowledged for this long stops its resources; default 1500ms.
         self_stop_after: Option<RawDuration>,
-        /// How long the node may take to stop them before it lets the watchdog reset it; default 2s.
+        /// How long an isolated node may take to stop its resources before it lets the watchdog reset it; default 2s.
         stop_budget: Option<RawDuration>,
-        /// The time-out of the watchdog, in whole seconds; default 3s.
+        /// The timeout of the watchdog, in whole seconds; default 3s.
         timeout: Option<RawDuration>,
-        /// The time from the watchdog's decision to reset until the machine does nothing any more; default 1s.
+        /// The time from the watchdog's expiry until the machine has really stopped; default 1s.
         reset_latency: Option<RawDuration>,
-        /// Extra time for safety; default 1s.
+        /// A safety margin that is added to the other watchdog times when `leaseTtl` is checked; default 1s.
         margin: Option<RawDuration>,
         /// The largest drift of a clock, in parts per million; default 1000.
         #[schemars(range(max = 100000))]
@@ -354,7 +360,8 @@ documents! {
 
     /// A machine and its role in the cluster.
     struct RawNode {
-        /// One address for each network; the first belongs to link 0. A running cluster needs at least one.
+        /// The node's IP addresses, one for each network; the first network is called link 0. A running cluster needs
+        /// at least one.
         addresses: Option<Vec<RawAddress>>,
         /// The role of the node; default Voter.
         role: Option<NodeRole>,
@@ -363,7 +370,8 @@ documents! {
         connection: Option<RawName>,
         /// The capacity of the node, under names of your choice.
         capacity: Option<BTreeMap<String, RawQuantity>>,
-        /// Fencing levels, in the order in which they are tried. In a level every device must succeed.
+        /// Fencing levels, in the order in which they are tried. Each level is a list of devices, all of which must
+        /// succeed.
         fencing: Option<Vec<Vec<RawName>>>,
     }
 
@@ -376,7 +384,7 @@ documents! {
         params: Option<BTreeMap<String, RawString>>,
         /// Secret parameters of the agent. They are stored encrypted or outside the manifests.
         secrets: Option<BTreeMap<String, RawSecret>>,
-        /// The device's name for each node; default the node's name.
+        /// For each node, the name by which the device knows it, such as a plug number; default the node's name.
         targets: Option<BTreeMap<String, RawString>>,
         /// How long one run of the agent may take; default 60s.
         timeout: Option<RawDuration>,
@@ -385,7 +393,8 @@ documents! {
         /// How often a failed try is repeated; default 2.
         #[schemars(range(max = 100))]
         retries: Option<u32>,
-        /// How often each node that may need the device reads the power of the nodes behind it; default 10m.
+        /// The interval of the device's health check, in which each node that may need the device reads the power state
+        /// of the device's targets; default 10m.
         check: Option<RawDuration>,
     }
 
@@ -416,10 +425,10 @@ documents! {
         /// The number of replicas; default 1, or the value of `promoted`.
         #[schemars(range(min = 1, max = 1_000))]
         replicas: Option<u32>,
-        /// The most replicas on one node; default 1.
+        /// The maximum number of replicas on one node; default 1.
         #[schemars(range(min = 1))]
         per_host: Option<u32>,
-        /// The most promoted copies of the resource inside; default: it is not promotable.
+        /// The maximum number of promoted replicas of the resource inside. By default that resource is not promotable.
         #[schemars(range(min = 1))]
         promoted: Option<u32>,
         /// Extra options for the command that runs the container.
@@ -441,7 +450,8 @@ documents! {
         port: Option<u32>,
         /// The network mode of the container runtime, such as `host`.
         mode: Option<String>,
-        /// Ports of each address that lead into the container: `"80"`, or `"8080:80"` if the port inside is different.
+        /// The ports that are forwarded from each replica's address into its container: `"80"`, or `"8080:80"` if the
+        /// container's port differs.
         publish: Option<Vec<RawString>>,
     }
 
@@ -462,7 +472,7 @@ documents! {
         monitor: Option<RawOperation>,
         /// The monitor for promoted instances, if they need a different one.
         monitor_promoted: Option<RawOperation>,
-        /// A second monitor that looks deeper and runs less often. The other monitor waits while it runs, and its
+        /// A second monitor that is more thorough and runs less often. The regular monitor waits while it runs, and its
         /// failure counts as a failure of `monitor`.
         monitor_deep: Option<RawOperation>,
         promote: Option<RawOperation>,
@@ -474,8 +484,8 @@ documents! {
     }
 
     struct RawOperation {
-        /// How often a monitor runs; default 10s, of `monitorDeep` 5m. `0s` means never, and other operations ignore
-        /// it.
+        /// How often a monitor runs; default 10s, or 5m for `monitorDeep`. `0s` disables the monitor, and other
+        /// operations ignore this field.
         interval: Option<RawDuration>,
         /// How long the operation may take; default 20s. The stop of a systemd unit gets 100s, or 10s more than the
         /// unit's `TimeoutStopSec` if that is longer.
@@ -483,8 +493,8 @@ documents! {
         /// What happens after the operation fails; default Restart. Default for `stop`: Fence if fencing is enabled,
         /// otherwise Block.
         on_fail: Option<OnFail>,
-        /// How deeply a monitor looks: 0, 10, 20 or 30, which an OCF agent gets as `OCF_CHECK_LEVEL` and explains in
-        /// its manual; other operations ignore it. Default: the agent decides, mostly 0; of `monitorDeep` 10.
+        /// How thorough a monitor is: 0, 10, 20 or 30, passed to an OCF agent as `OCF_CHECK_LEVEL`; other operations
+        /// ignore it. The default is 10 for `monitorDeep`, and otherwise the agent's own (usually 0).
         depth: Option<u32>,
     }
 
@@ -499,17 +509,18 @@ documents! {
 
     #[derive(Copy)]
     struct RawPromotable {
-        /// The largest number of promoted copies; default 1.
+        /// The maximum number of promoted replicas; default 1.
         max: Option<u32>,
-        /// The largest number of promoted copies on one node; default 1.
+        /// The maximum number of promoted replicas on one node; default 1.
         per_node: Option<u32>,
     }
 
-    /// Either `first` and `then`: `then` happens after `first`. Or `sets`, which happen one after the other.
+    /// An ordering constraint: the action `then` happens after the action `first`. Alternatively, `sets` lists sets of
+    /// resources that act one after the other.
     struct RawOrder {
         first: Option<RawOrderFirst>,
         then: Option<RawOrderEnd>,
-        /// Replaces `first` and `then`: each set happens after the one before it.
+        /// An alternative to `first` and `then`: the constraint sets act one after the other.
         sets: Option<Vec<RawOrderSet>>,
         /// How strict the order is; default Required.
         strength: Option<OrderStrength>,
@@ -520,9 +531,10 @@ documents! {
     struct RawOrderFirst {
         /// A resource, group or clone.
         resource: Option<RawName>,
-        /// Replaces `resource`: one of these is enough.
+        /// An alternative to `resource`: `then` waits for any one of these resources.
         any_of: Option<Vec<RawName>>,
-        /// If `first` is a clone, one of its copies is enough, and `then` does not wait for the others; default false.
+        /// If `first` is a clone, one of its replicas is enough, and `then` does not wait for the others; default
+        /// false.
         any_copy: Option<bool>,
         /// The action that is ordered; default Start, for `first` and `then`.
         action: Option<OrderAction>,
@@ -538,30 +550,31 @@ documents! {
     struct RawOrderSet {
         /// Resources, groups or clones.
         members: Vec<RawName>,
-        /// True: the members of the set act one after the other. Default true.
+        /// Whether the members of this constraint set act one after the other; default true.
         sequential: Option<bool>,
-        /// False: one member of the set is enough for the next set to begin. Default true.
+        /// Whether the next constraint set waits for all members of this one; default true. If false, one member is
+        /// enough.
         require_all: Option<bool>,
         /// The action that is ordered; default Start.
         action: Option<OrderAction>,
     }
 
-    /// Either `resource` and `with`: `resource` runs where `with` runs, or keeps away from it. Or `sets`: each set is
-    /// placed with the set after it.
+    /// A colocation constraint: `resource` runs on the same node as `with`, or avoids that node. Alternatively, `sets`
+    /// lists sets of resources, each of which is placed with the next set.
     struct RawColocation {
         /// A resource, group or clone.
         resource: Option<RawName>,
         /// The constraint applies only in this role.
         role: Option<Role>,
         with: Option<RawColocationEnd>,
-        /// Replaces `resource` and `with`: each set is placed with the set after it.
+        /// An alternative to `resource` and `with`: each constraint set is placed with the next one.
         sets: Option<Vec<RawColocationSet>>,
-        /// How strongly the constraint is meant; default Required.
+        /// Whether the constraint is mandatory or a preference, and whether it attracts or repels; default Required.
         strength: Option<Strength>,
-        /// Only for Preferred and Avoid: 0 to 999999, or Infinite. Default 100.
+        /// The weight of a Preferred or Avoid constraint: 0 to 999999, or Infinite; default 100.
         weight: Option<RawWeight>,
-        /// Default: both resources run on the same node. With a label: they run on nodes that have the same value of
-        /// this label.
+        /// The name of a node label: the two resources then run on nodes that have the same value of this label. By
+        /// default they run on the same node.
         node_label: Option<String>,
         /// Whether `resource` may cause a move of `with`; default: the setting of `resource`.
         influence: Option<Influence>,
@@ -577,14 +590,15 @@ documents! {
     struct RawColocationSet {
         /// Resources, groups or clones.
         members: Vec<RawName>,
-        /// True (default): each member is placed with the member before it; Forbidden and Avoid keep all members apart.
-        /// Only its first member is then bound to the last one of the next set.
+        /// Whether each member is placed with the member before it (default true); Forbidden and Avoid keep all members
+        /// apart. If true, only the first member is tied to the last member of the next constraint set.
         sequential: Option<bool>,
         /// The constraint applies only in this role.
         role: Option<Role>,
-        /// The strength between the members of this set; default: the strength of the constraint.
+        /// The strength of the colocation between the members of this constraint set; default: the strength of the
+        /// whole constraint.
         strength: Option<Strength>,
-        /// Only for Preferred and Avoid between the members of this set.
+        /// The weight between the members of this constraint set, if their strength is Preferred or Avoid.
         weight: Option<RawWeight>,
     }
 
@@ -596,13 +610,13 @@ documents! {
         nodes: RawSelector,
         /// The constraint applies only in this role.
         role: Option<Role>,
-        /// How strongly the constraint is meant; default Required.
+        /// Whether the constraint is mandatory or a preference, and whether it attracts or repels; default Required.
         strength: Option<Strength>,
-        /// Only for Preferred and Avoid: 0 to 999999, or Infinite; default 100. With `0` the constraint only allows the
-        /// node, which matters if the Cluster has `symmetric: false`.
+        /// The weight of a Preferred or Avoid constraint: 0 to 999999, or Infinite; default 100. With `0` the
+        /// constraint only allows the node, which matters if the Cluster has `symmetric: false`.
         weight: Option<RawWeight>,
-        /// Replaces `weight`: each node has its own weight, from this label or attribute. A node without it may not run
-        /// the resource.
+        /// An alternative to `weight`: the name of a label or attribute that holds each node's weight. A node that
+        /// lacks it may not run the resource.
         weight_from: Option<String>,
         /// Whether the selected nodes are probed for the resource before it is started; default Always.
         discovery: Option<Discovery>,
@@ -614,7 +628,8 @@ documents! {
         ticket: String,
         /// Resources, groups or clones.
         resources: Vec<RawName>,
-        /// Promoted: only promotion needs the ticket. Default: running needs it.
+        /// The role that needs the ticket. With Promoted only promotion needs it; by default the resources need it to
+        /// run at all.
         role: Option<Role>,
         /// What happens to the resources when the site loses the ticket; default Stop, or Demote if `role` is Promoted.
         on_loss: Option<OnLoss>,
@@ -669,7 +684,7 @@ impl RawResource {
     pub fn is_systemd_unit(&self) -> bool {
         self.agent.starts_with("systemd:")
     }
-    /// Whether the document describes a set of files, even an empty one.
+    /// Whether the document describes a file set, even an empty one.
     pub fn has_file_set(&self) -> bool {
         self.files.is_some()
             || self.on_change.is_some()
@@ -678,7 +693,7 @@ impl RawResource {
 }
 
 impl RawOperations {
-    /// The configured operations, each with its name. `monitor_deep` is none of them, because it is stored elsewhere.
+    /// The configured operations, each with its name. `monitor_deep` is not included, because it has no [`OpName`].
     pub fn configured(&self) -> impl Iterator<Item = (OpName, &RawOperation)> {
         [
             (OpName::Start, &self.start),

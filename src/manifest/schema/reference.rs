@@ -12,14 +12,14 @@ use serde_json::{Map, Value};
 
 /// The fields that a Resource, a Group, a Clone, a Bundle and the Cluster's `defaults` share.
 const INHERITED_DEFINITION: &str = "RawDefaults";
-/// Longer explanations belong in the guide above the tables.
+/// The maximum number of sentences in one table cell. Longer explanations belong in the prose of `docs/manifests.md`.
 const MAX_SENTENCES: usize = 2;
 const MAX_LINE_WIDTH: usize = 120;
 
 /// The tables of all kinds, and the table of inherited fields.
 pub fn field_reference() -> String {
     let schemas = ManifestSchemas::generate();
-    let inherited = schemas.definition(INHERITED_DEFINITION);
+    let inherited_schema = schemas.definition(INHERITED_DEFINITION);
     let mut text = String::from("\n### All kinds\n");
     text += &FieldTable::build(&schemas, "metadata.", schemas.definition("RawMetadata")).to_markdown();
     for kind in Kind::ALL {
@@ -28,14 +28,15 @@ pub fn field_reference() -> String {
         text += &FieldTable::build(&schemas, "", spec).to_markdown();
     }
     text += "\n### Fields that resources inherit\n";
-    text += &FieldTable::build(&schemas, "", inherited).to_markdown();
+    text += &FieldTable::build(&schemas, "", inherited_schema).to_markdown();
     text
 }
 
 struct FieldTable<'a> {
     schemas: &'a ManifestSchemas,
-    inherited: &'a Value,
-    /// The objects around the current one. A condition can contain conditions, so the recursion must stop at these.
+    inherited_schema: &'a Value,
+    /// The object schemas that enclose the current one. A Location rule can contain rules, so the recursion must stop
+    /// at a schema that is already in this list.
     ancestors: Vec<&'a Value>,
     rows: String,
     has_inherited_fields: bool,
@@ -43,9 +44,9 @@ struct FieldTable<'a> {
 
 impl<'a> FieldTable<'a> {
     fn build(schemas: &'a ManifestSchemas, prefix: &str, object: &'a Value) -> Self {
-        let inherited = schemas.definition(INHERITED_DEFINITION);
+        let inherited_schema = schemas.definition(INHERITED_DEFINITION);
         let mut table =
-            Self { schemas, inherited, ancestors: Vec::new(), rows: String::new(), has_inherited_fields: false };
+            Self { schemas, inherited_schema, ancestors: Vec::new(), rows: String::new(), has_inherited_fields: false };
         table.add_object(prefix, object);
         table
     }
@@ -74,10 +75,10 @@ impl<'a> FieldTable<'a> {
             return;
         }
         self.ancestors.push(object);
-        let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited, object);
+        let can_inherit = prefix.is_empty() && !std::ptr::eq(self.inherited_schema, object);
         let common_schema = self.common_object_schema(fields);
         for (name, schema) in fields {
-            if can_inherit && self.inherited["properties"].get(name).is_some() {
+            if can_inherit && self.inherited_schema["properties"].get(name).is_some() {
                 self.has_inherited_fields = true;
                 continue;
             }
@@ -93,7 +94,7 @@ impl<'a> FieldTable<'a> {
                 self.add_row(&format!("`{path}`"), &meaning);
             }
             self.add_enum_values(&path, element);
-            if std::ptr::eq(element, self.inherited) {
+            if std::ptr::eq(element, self.inherited_schema) {
                 self.has_inherited_fields = true;
             } else if common_schema.is_none() {
                 let name_segment = if is_map { "NAME." } else { "" };
@@ -111,7 +112,7 @@ impl<'a> FieldTable<'a> {
     /// Adds a row for each value that has a description, and one row for all other values.
     fn add_enum_values(&mut self, path: &str, element: &Value) {
         let mut lead_in = "One of";
-        let mut undescribed = Vec::new();
+        let mut undescribed_values = Vec::new();
         for choice in element["oneOf"].as_array().into_iter().flatten().chain([element]) {
             if let Some(value) = choice["const"].as_str()
                 && choice["description"].is_string()
@@ -121,14 +122,15 @@ impl<'a> FieldTable<'a> {
                 continue;
             }
             let values = choice["enum"].as_array().into_iter().flatten().chain(choice.get("const"));
-            undescribed.extend(values.filter_map(Value::as_str).map(|value| format!("`{value}`")));
+            undescribed_values.extend(values.filter_map(Value::as_str).map(|value| format!("`{value}`")));
         }
-        if !undescribed.is_empty() {
-            self.add_row(&format!("`{path}: …`"), &format!("{lead_in} {}.", undescribed.join(", ")));
+        if !undescribed_values.is_empty() {
+            self.add_row(&format!("`{path}: …`"), &format!("{lead_in} {}.", undescribed_values.join(", ")));
         }
     }
 
-    /// The schema of a field's value or of the elements of a list or map, and whether there is a map on the way.
+    /// The schema of a field's value, or of its elements if the field is a list or map. The flag is true if a map was
+    /// unwrapped to reach the elements.
     fn element_schema(&self, schema: &'a Value) -> (&'a Value, bool) {
         let mut schema = self.schemas.resolve_ref(schema);
         let mut is_map = false;
@@ -145,7 +147,8 @@ impl<'a> FieldTable<'a> {
         (schema, is_map)
     }
 
-    /// The object schema that all of several fields share, as the operations do.
+    /// The object schema that all these fields have in common, if any. For example, all fields of `operations` have the
+    /// same schema.
     fn common_object_schema(&self, fields: &'a Map<String, Value>) -> Option<&'a Value> {
         let mut elements = fields.values().map(|field| self.element_schema(field).0);
         let first = elements.next()?;

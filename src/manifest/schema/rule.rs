@@ -26,11 +26,11 @@ documents! {
         /// other operators compare numbers if both values are numbers, otherwise text.
         #[serde(rename = "as")]
         compare_as: Option<CompareAs>,
-        /// True from the first to the last second, both included.
+        /// True from the time `from` to the time `until`, both included.
         between: Option<RawBetween>,
-        /// True later than this second, such as 2026-11-22T12:00:00Z.
+        /// True after this time, such as 2026-11-22T12:00:00Z.
         after: Option<RawTimestamp>,
-        /// True earlier than this second.
+        /// True before this time.
         before: Option<RawTimestamp>,
         /// True if every given field matches the current time in UTC.
         calendar: Option<RawCalendar>,
@@ -41,7 +41,7 @@ documents! {
         until: Option<RawTimestamp>,
     }
 
-    /// Ranges such as `5`, `5-7`, `5-` or `-7`.
+    /// A condition on the date and time. Each field is a range such as `5`, `5-7`, `5-` or `-7`.
     struct RawCalendar {
         seconds: Option<RawRange>,
         minutes: Option<RawRange>,

@@ -31,7 +31,7 @@ documents! {
         link_down: Option<Vec<u32>>,
         /// The networks with these numbers work again.
         link_up: Option<Vec<u32>>,
-        /// By node: attributes that agents set there from now on, such as `pingd`.
+        /// Node attributes to set from this step on, such as `pingd`, by node name.
         attributes: Option<BTreeMap<String, BTreeMap<String, RawString>>>,
         /// Operations that fail.
         fail: Option<Vec<RawFailing>>,

@@ -26,7 +26,7 @@ documents! {
         report: Option<RawReport>,
     }
 
-    /// Who may announce new commits.
+    /// Authentication for the webhook through which a forge announces new commits.
     struct RawWebhook {
         /// The secret (or signing token) with which the webhook was created on the forge.
         secret: RawSecretFile,
@@ -50,7 +50,7 @@ documents! {
         project: String,
         /// The access token for the forge. It needs only the permission to set commit statuses.
         token: RawSecretFile,
-        /// The name of the status; default `hafen/` and the name of the Cluster.
+        /// The name (context) of the commit status; default `hafen/` followed by the name of the Cluster.
         context: Option<String>,
         /// The address that opens when a user clicks on the status.
         target_url: Option<String>,

@@ -1,7 +1,7 @@
 //! Checks that a document has the fields of its kind, with values of the right form.
 //!
-//! Input → output: a tree and the JSON Schema of its kind → all findings, each with its place; and for a tree without
-//! findings, the `serde_json` value that reads into the raw types.
+//! Input → output: a YAML document and the JSON Schema of its kind → all findings, each with its source span. A
+//! document without findings is converted to a `serde_json` value, from which the types in `raw` are deserialized.
 //!
 //! The schema is generated from the raw types, so both always have the same fields. This code understands only the
 //! parts of JSON Schema that schemars writes for those types: objects, maps, lists, strings with our formats, integers,
@@ -26,13 +26,14 @@ pub fn check(
     root: &YamlNode,
     report: &mut FindingReport,
 ) -> bool {
-    let is_free_text = root.kind() == Some(Kind::Overlay);
-    let mut checker = SchemaChecker { schemas, file, report, is_valid: true, is_free_text, odd_character: None };
+    let skips_typo_warnings = root.kind() == Some(Kind::Overlay);
+    let mut checker =
+        SchemaChecker { schemas, file, report, is_valid: true, skips_typo_warnings, confusable_char: None };
     checker.check_node(schema, root, "");
     checker.is_valid
 }
 
-/// The value of a tree that passed [`check`].
+/// Converts a YAML node that passed [`check`] to JSON.
 pub fn to_json(node: &YamlNode) -> Json {
     match &node.value {
         YamlValue::List(items) => items.iter().map(to_json).collect(),
@@ -54,47 +55,53 @@ struct SchemaChecker<'a, 'r> {
     file: usize,
     report: &'a mut FindingReport<'r>,
     is_valid: bool,
-    /// No agent reads these texts. This is also true for an overlay: its texts are checked where they are used.
-    is_free_text: bool,
-    /// An odd character of the current key or value, until a finding names it.
-    odd_character: Option<ConfusableChar>,
+    /// Whether the current strings are exempt from the warnings about confusable characters and continued lines. This
+    /// is true in `annotations`, which no agent reads, and in an Overlay, whose strings are checked where they are
+    /// used.
+    skips_typo_warnings: bool,
+    /// A confusable character, such as a no-break space, in the current key or value. It is cleared once a finding has
+    /// mentioned it.
+    confusable_char: Option<ConfusableChar>,
 }
 
 impl SchemaChecker<'_, '_> {
     fn add_finding(&mut self, code: Code, span: SourceSpan, message: String, help: Option<String>) {
         self.is_valid = false;
-        // The odd character is the likely cause, and the text alone would look right.
-        let help = self.odd_character.take().map(|odd_character| odd_character.to_string()).or(help);
+        // If the value has a confusable character, name it in the help: it is the likely cause, and the value looks
+        // correct.
+        let help = self.confusable_char.take().map(|confusable_char| confusable_char.to_string()).or(help);
         self.report.add(code, self.file, span, message, help);
     }
 
-    fn scan_for_odd_character(&mut self, text: &str) {
-        self.odd_character = if self.is_free_text { None } else { text::first_confusable(text) };
+    fn scan_for_confusable_char(&mut self, text: &str) {
+        self.confusable_char = if self.skips_typo_warnings { None } else { text::first_confusable(text) };
     }
 
-    /// Warns of an odd character that no other finding has named.
-    fn report_odd_character(&mut self, field: &str, span: SourceSpan) {
-        if let Some(odd_character) = self.odd_character.take() {
+    /// Warns of a confusable character in the current key or value, unless another finding has already mentioned it.
+    fn report_confusable_char(&mut self, field: &str, span: SourceSpan) {
+        if let Some(confusable_char) = self.confusable_char.take() {
             let help = "type it anew".to_owned();
-            self.report.add(Code::OddCharacter, self.file, span, format!("in `{field}` {odd_character}"), Some(help));
+            self.report.add(Code::OddCharacter, self.file, span, format!("in `{field}` {confusable_char}"), Some(help));
         }
     }
 
-    /// `field` is the last key on the path to this node. Messages name it.
+    /// Checks a node against its schema, recursively. `field` is the key under which the node is stored, for use in
+    /// messages.
     fn check_node(&mut self, schema: &Json, node: &YamlNode, field: &str) {
         if let YamlValue::Scalar(scalar) = &node.value {
-            self.scan_for_odd_character(&scalar.text);
+            self.scan_for_confusable_char(&scalar.text);
         }
         self.check_value(schema, node, field);
-        self.report_odd_character(field, node.span);
+        self.report_confusable_char(field, node.span);
         if let YamlValue::Scalar(scalar) = &node.value {
-            self.report_swallowed_line(scalar, node.span, field);
+            self.report_field_read_as_continuation(scalar, node.span, field);
         }
     }
 
-    /// Warns of a text without quotes that continues on the next line and seems to have a field there.
-    fn report_swallowed_line(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
-        if self.is_free_text || !scalar.is_plain || span.line == span.end_line {
+    /// Warns if an unquoted scalar continues on the next line, and that line looks like a field without the space after
+    /// its colon (`user:root`).
+    fn report_field_read_as_continuation(&mut self, scalar: &YamlScalar, span: SourceSpan, field: &str) {
+        if self.skips_typo_warnings || !scalar.is_plain || span.line == span.end_line {
             return;
         }
         if let Some((key, value)) = scalar.text.split_whitespace().skip(1).find_map(split_unspaced_field) {
@@ -153,8 +160,8 @@ impl SchemaChecker<'_, '_> {
                     let help = format!("write `{{ resource: {} }}`", scalar.text);
                     self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                 }
-                // The manifest has a secret where the path of the secret's file belongs. The secret is in git now, so
-                // the message must say that it is no longer secret.
+                // The user wrote the secret itself instead of `{ file: PATH }`. It is in git now, so the help says to
+                // replace it.
                 (Some("object"), YamlValue::Scalar(_)) if schema.pointer("/properties/file").is_some() => {
                     let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!(
@@ -200,15 +207,15 @@ impl SchemaChecker<'_, '_> {
         let additional_schema = schema.get("additionalProperties").filter(|schema| schema.is_object());
         for entry in entries {
             let key = entry.key.text.as_str();
-            self.scan_for_odd_character(key);
+            self.scan_for_confusable_char(key);
             if let Some(schema) = properties.get(key) {
-                let is_free_text = self.is_free_text;
-                self.is_free_text |= key == "annotations";
+                let skips_typo_warnings = self.skips_typo_warnings;
+                self.skips_typo_warnings |= key == "annotations";
                 self.check_node(schema, &entry.value, key);
-                self.is_free_text = is_free_text;
+                self.skips_typo_warnings = skips_typo_warnings;
             } else if let Some(schema) = additional_schema {
-                self.check_free_key(entry);
-                self.report_odd_character(key, entry.key_span);
+                self.check_map_key(entry);
+                self.report_confusable_char(key, entry.key_span);
                 self.check_node(schema, &entry.value, key);
             } else {
                 let known_fields: Vec<&str> = properties.keys().map(String::as_str).collect();
@@ -233,7 +240,7 @@ impl SchemaChecker<'_, '_> {
         }
     }
 
-    fn check_free_key(&mut self, entry: &YamlEntry) {
+    fn check_map_key(&mut self, entry: &YamlEntry) {
         // Accept `y` and `n` as keys, because parameters often have these names.
         if entry.key.text.len() > 1
             && let Some(meaning) = entry.key.yaml11_meaning()
@@ -350,14 +357,14 @@ impl SchemaChecker<'_, '_> {
     }
 }
 
-/// The key and value of a field that lacks the space after its `:`. A URL does not count as such a field.
+/// Splits `key:value`, a field that lacks the space after its colon. Returns `None` for anything else, including URLs.
 fn split_unspaced_field(text: &str) -> Option<(&str, &str)> {
     let (key, value) = text.split_once(':')?;
     let is_key = key.starts_with(char::is_alphabetic) && is_valid_name(key);
     (is_key && !value.is_empty() && !value.starts_with('/')).then_some((key, value))
 }
 
-/// Whether a node selects the branch of an `anyOf` that has this type.
+/// Whether a YAML node has this JSON Schema type. This selects the branch of an `anyOf`.
 fn has_type(node: &YamlNode, type_name: Option<&str>) -> bool {
     let node_type = match &node.value {
         YamlValue::Map(_) => "object",
@@ -372,7 +379,7 @@ fn format_of(schema: &Json) -> &str {
     schema.get("format").and_then(Json::as_str).unwrap_or_default()
 }
 
-/// The allowed words of an enum. The schema lists them as `enum`, as `const`, or (with descriptions) as `oneOf` of
+/// The allowed values of an enum. The schema lists them as `enum`, as `const`, or (with descriptions) as `oneOf` of
 /// these.
 fn enum_values(schema: &Json) -> Option<Vec<&str>> {
     if let Some(value) = schema.get("const").and_then(Json::as_str) {
@@ -403,7 +410,8 @@ fn describe_scalar(resolved: ResolvedScalar) -> &'static str {
     }
 }
 
-/// A suggestion for fields that YAML takes for one text, such as `a = b` or `a:b`.
+/// The help text for a scalar where a map is expected. It applies to mistyped fields such as `a = b` or `a:b`, which
+/// YAML reads as one string.
 fn help_for_map(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.contains([':', '=']) => {
@@ -413,7 +421,7 @@ fn help_for_map(node: &YamlNode) -> Option<String> {
     }
 }
 
-/// A suggestion for a single value in place of a list, the most common mistake of this kind.
+/// The help text for a scalar where a list is expected.
 fn help_for_list(node: &YamlNode) -> Option<String> {
     match &node.value {
         YamlValue::Scalar(scalar) if scalar.is_plain && scalar.text.starts_with('-') => {
@@ -424,7 +432,7 @@ fn help_for_list(node: &YamlNode) -> Option<String> {
     }
 }
 
-/// The items of a list, if all of them are single values.
+/// The items of a list, if all of them are scalars.
 fn scalar_texts(items: &[YamlNode]) -> Option<Vec<&str>> {
     fn scalar_text(item: &YamlNode) -> Option<&str> {
         match &item.value {

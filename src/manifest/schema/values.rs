@@ -1,4 +1,4 @@
-//! Single values with a form of their own: times, names, addresses, weights.
+//! Scalar types with their own syntax, such as durations, names, addresses and weights.
 //!
 //! Input → output: a scalar → a typed value, for serde; and its JSON Schema. The schema's `format` tells `structure`
 //! what to check.
@@ -17,7 +17,7 @@ use std::time::Duration;
 /// The form of names as a regular expression, for editors.
 pub const NAME_PATTERN: &str = "^[A-Za-z0-9_][A-Za-z0-9_.-]{0,127}$";
 
-/// Implements `JsonSchema` with a schema that is written by hand and repeated wherever the type is used.
+/// Implements `JsonSchema` with a schema that is given explicitly and inlined wherever the type is used.
 macro_rules! inline_schema {
     ($name:ident, $schema:expr) => {
         impl schemars::JsonSchema for $name {
@@ -37,8 +37,9 @@ macro_rules! inline_schema {
 }
 pub(crate) use inline_schema;
 
-/// Defines a string type with a form of its own. The schema's `format` names the form, and `structure` checks it.
-macro_rules! formatted {
+/// Defines a newtype that is parsed from a string. The `format` in its JSON Schema names the syntax, which `structure`
+/// checks.
+macro_rules! parsed_string_type {
     ($(#[$meta:meta])* $name:ident($inner:ty), $format:literal, $pattern:expr, $parse:expr) => {
         $(#[$meta])*
         #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -54,39 +55,44 @@ macro_rules! formatted {
     };
 }
 
-formatted!(
+parsed_string_type!(
     #[derive(Copy)]
     RawDuration(Duration),
     "hafen-duration",
     "^([0-9]+(ms|s|m|h|d))+$",
     duration::parse
 );
-formatted!(
+parsed_string_type!(
     #[derive(Copy)]
     RawSize(SizeMib),
     "hafen-size",
     "^[0-9]+(MiB|GiB|TiB)$",
     str::parse
 );
-formatted!(RawName(String), "hafen-name", NAME_PATTERN, accept_any);
-formatted!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", str::parse);
-formatted!(RawString(String), "hafen-param", "^", accept_any);
+parsed_string_type!(RawName(String), "hafen-name", NAME_PATTERN, accept_any);
+parsed_string_type!(RawAddress(IpAddr), "hafen-address", "^[0-9A-Fa-f:.]+$", str::parse);
+parsed_string_type!(RawString(String), "hafen-param", "^", accept_any);
 
-formatted!(
+parsed_string_type!(
     #[derive(Copy)]
     RawTimestamp(UnixTime),
     "hafen-moment",
     "^[0-9]{4}-[0-9]{2}-[0-9]{2}T",
     str::parse
 );
-formatted!(
+parsed_string_type!(
     #[derive(Copy)]
     TimeOfDay(u16),
     "hafen-time-of-day",
     "^[0-9]{2}:[0-9]{2}$",
     window::parse_time_of_day
 );
-formatted!(TimeZoneName(String), "hafen-time-zone", "^(UTC|[A-Za-z_]+/[A-Za-z0-9_+/-]+)$", window::parse_time_zone);
+parsed_string_type!(
+    TimeZoneName(String),
+    "hafen-time-zone",
+    "^(UTC|[A-Za-z_]+/[A-Za-z0-9_+/-]+)$",
+    window::parse_time_zone
+);
 
 /// The parser for types that hold their text unchanged.
 fn accept_any(text: &str) -> Result<String, Infallible> {
@@ -139,14 +145,14 @@ inline_schema!(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RawWeight(pub u32);
 
-/// A weight that is stronger than everything except a ban.
-const INFINITE: &str = "Infinite";
+/// The keyword for the highest weight of a constraint. Only a ban overrides it.
+const INFINITE_KEYWORD: &str = "Infinite";
 
 impl<'de> Deserialize<'de> for RawWeight {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let value = serde_json::Value::deserialize(deserializer)?;
         let number = match &value {
-            serde_json::Value::String(text) => (text == INFINITE).then_some(Score::INFINITY.value() as u32),
+            serde_json::Value::String(text) => (text == INFINITE_KEYWORD).then_some(Score::INFINITY.value() as u32),
             other => other.as_u64().and_then(|number| u32::try_from(number).ok()),
         };
         number.map(RawWeight).ok_or_else(|| serde::de::Error::custom("not a weight"))
@@ -156,5 +162,5 @@ inline_schema!(
     RawWeight,
     json_schema!({ "anyOf": [
             { "type": "integer", "minimum": 0, "maximum": 999_999 },
-            { "type": "string", "enum": [INFINITE] }    ] })
+            { "type": "string", "enum": [INFINITE_KEYWORD] }    ] })
 );

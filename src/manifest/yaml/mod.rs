@@ -1,4 +1,4 @@
-//! Reads YAML and JSON as trees that record the place of every value.
+//! Reads YAML and JSON as trees that record the source span of every value.
 
 pub mod json;
 pub mod parser;

@@ -1,4 +1,4 @@
-//! Reads YAML as a tree that records the place of every value.
+//! Reads YAML as a tree that records the source span of every value.
 //!
 //! Input → output: one file → its documents. Each is a [`YamlNode`] whose keys and values have their [`SourceSpan`]s.
 //! Findings about syntax go to the [`FindingReport`].
@@ -25,18 +25,20 @@ use std::collections::BTreeMap;
 /// Manifests need a depth of five. A much deeper document is a mistake, or an attempt to overflow the stack of a
 /// recursive function.
 pub const MAX_DEPTH: usize = 32;
-/// The largest file.
+/// The maximum size of a manifest file.
 pub const MAX_FILE_BYTES: usize = hafen_model::git::files::MAX_FILE_BYTES as usize;
-/// How lines begin that git writes into a file with a conflict. `=======` is left out, since a text may have it.
+/// The prefixes of git's merge conflict markers. `=======` is left out, because it can also occur in a valid string.
 const CONFLICT_MARKERS: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
-/// The most memory that anchors and aliases may take in one file. Without a limit, a few lines could become gigabytes.
+/// The maximum number of memory that anchors and aliases may take in one file. Without a limit, a few lines could
+/// become gigabytes.
 const MAX_ALIAS_BYTES: usize = 16 << 20;
-/// What a single value takes besides its text.
+/// The estimated memory of one YAML node, not counting its text.
 const VALUE_OVERHEAD_BYTES: usize = 64;
-/// The most keys in one map. They are searched one after the other. Agents have at most about a hundred parameters.
+/// The maximum number of keys in one map, because keys are searched linearly. Agents have at most about a hundred
+/// parameters.
 const MAX_KEYS: usize = 2_000;
-/// After this many syntax errors in one file, further errors do not help the user. The limit also bounds how often the
-/// parser restarts.
+/// The number of syntax errors after which the rest of a file is skipped. More errors would not help the user, and each
+/// one restarts the parser.
 const MAX_SYNTAX_ERRORS: usize = 20;
 
 /// Like [`parse`], but discards the findings.
@@ -78,11 +80,11 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
     documents
 }
 
-/// The first line that git wrote about a conflict.
+/// The span of the first git conflict marker in the text.
 fn conflict_marker_span(text: &str) -> Option<SourceSpan> {
     let mut lines = (1..).zip(text.lines());
-    let (number, line) = lines.find(|(_, line)| CONFLICT_MARKERS.iter().any(|marker| line.starts_with(marker)))?;
-    Some(SourceSpan::in_line(number, 1..line.chars().count() + 1))
+    let (line_number, line) = lines.find(|(_, line)| CONFLICT_MARKERS.iter().any(|marker| line.starts_with(marker)))?;
+    Some(SourceSpan::in_line(line_number, 1..line.chars().count() + 1))
 }
 
 /// Whether the line is a `---` between documents, possibly with more text after it.
@@ -120,7 +122,7 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
     Some(text)
 }
 
-/// The place of the character that follows this text.
+/// The source span of the character that follows this text.
 fn span_after(before: &str) -> SourceSpan {
     let line = before.matches('\n').count() + 1;
     let column = before.rsplit('\n').next().map_or(0, |last_line| last_line.chars().count()) + 1;
@@ -130,7 +132,7 @@ fn span_after(before: &str) -> SourceSpan {
 /// A list or map that is not finished yet.
 struct OpenCollection {
     start: SourceSpan,
-    anchor: usize,
+    anchor_id: usize,
     /// This list or map is used as a key, which is not allowed.
     is_key: bool,
     content: CollectionContent,
@@ -143,31 +145,34 @@ enum CollectionContent {
 /// A key whose value has not been read yet.
 enum PendingKey {
     Accepted(YamlScalar, SourceSpan),
-    /// The key was refused. Its value is dropped too.
+    /// The key is invalid and has been reported. Its value will be dropped too.
     Refused,
 }
 
 struct YamlTreeBuilder<'a> {
     file: usize,
-    /// The whole file.
+    /// The text of the whole file, even if the parser has restarted in the middle of it.
     text: &'a str,
-    /// The parser reads a text in which pairs of escapes are hidden.
+    /// Whether the parser's input has its surrogate pair escapes masked (see `surrogates`). Scalars must then be
+    /// unmasked.
     masks_surrogates: bool,
-    /// The number of lines before the text that the parser reads now.
+    /// The number of lines before the parser's current input. It is above 0 once the parser has restarted after a
+    /// syntax error.
     line_offset: u32,
-    stack: Vec<OpenCollection>,
-    /// The values with anchors, by number. Those of earlier documents are kept, although no alias may name them.
+    open_collections: Vec<OpenCollection>,
+    /// The anchored nodes, by the parser's anchor ID. Anchors of earlier documents stay here, although an alias to one
+    /// of them is an error.
     anchors: BTreeMap<usize, YamlNode>,
-    /// The number of the first anchor of the current document.
+    /// The lowest anchor ID of the current document. Lower IDs belong to earlier documents.
     first_document_anchor: usize,
-    /// What the anchors and aliases of the file have taken so far.
+    /// The estimated memory that the copies for anchors and aliases in this file have used so far.
     alias_bytes: usize,
     /// How many aliases of the file name an anchor of another document.
     cross_document_aliases: usize,
     has_errors: bool,
     root: Option<YamlNode>,
     last_span: SourceSpan,
-    /// How many levels the current node is deeper than [`MAX_DEPTH`].
+    /// By how many nesting levels the current node exceeds [`MAX_DEPTH`].
     excess_depth: usize,
     /// A key at the top level of the document was repeated.
     has_repeated_top_key: bool,
@@ -180,7 +185,7 @@ impl<'a> YamlTreeBuilder<'a> {
             text,
             masks_surrogates,
             line_offset: 0,
-            stack: Vec::new(),
+            open_collections: Vec::new(),
             anchors: BTreeMap::new(),
             first_document_anchor: 0,
             alias_bytes: 0,
@@ -193,7 +198,8 @@ impl<'a> YamlTreeBuilder<'a> {
         }
     }
 
-    /// A builder for the rest of the file, which begins after so many lines. The limits still count the whole file.
+    /// Creates a builder for the rest of the file, after the first `line_offset` lines. The counters for the alias
+    /// limits carry over.
     fn restart_at(self, line_offset: u32) -> Self {
         Self {
             line_offset,
@@ -203,8 +209,8 @@ impl<'a> YamlTreeBuilder<'a> {
         }
     }
 
-    /// Where to continue after an error in `parsed_text`: the byte offset in that text, and the number of lines of the
-    /// file before it.
+    /// Finds the next document start after a syntax error. Returns its byte offset in `parsed_text`, and the number of
+    /// lines before it in the file.
     ///
     /// A line that begins with `---` always starts a new document, even after an error (YAML 1.2.2, section 9.1.2).
     fn next_document_after(&self, error: &ScanError, parsed_text: &str) -> Option<(usize, u32)> {
@@ -212,7 +218,8 @@ impl<'a> YamlTreeBuilder<'a> {
         let last_read_line = self.last_span.line.max(1) - 1;
         let mut offset = 0;
         for (line, line_text) in (self.line_offset..).zip(parsed_text.split_inclusive('\n')) {
-            // An error that is noticed only at such a line is in the document above it.
+            // If the parser reports the error on a `---` line, the cause is in the document above. Parsing can resume
+            // at that same line.
             if line >= error_line && line > last_read_line && is_document_start(line_text) {
                 return Some((offset, line));
             }
@@ -240,7 +247,7 @@ impl<'a> YamlTreeBuilder<'a> {
                     self.handle_event(event, report);
                 }
             }
-            if self.stack.is_empty() && self.root.is_some() {
+            if self.open_collections.is_empty() && self.root.is_some() {
                 // The document is complete. Keep it now: if the rest of the file has a syntax error, its name is still
                 // known.
                 self.finish_document(false, documents);
@@ -248,7 +255,7 @@ impl<'a> YamlTreeBuilder<'a> {
         };
         if result.is_err() || self.is_over_alias_limit() {
             self.has_errors = true;
-            while let Some(collection) = self.stack.pop() {
+            while let Some(collection) = self.open_collections.pop() {
                 let end = self.last_span;
                 self.close_collection(collection, end, report);
             }
@@ -262,7 +269,8 @@ impl<'a> YamlTreeBuilder<'a> {
         self.alias_bytes > MAX_ALIAS_BYTES
     }
 
-    /// Whether a value may be copied for an anchor or an alias.
+    /// Counts `size` bytes towards the memory limit for anchors and aliases. Returns false, and reports it once, if the
+    /// limit is exceeded.
     fn reserve_alias_bytes(&mut self, size: usize, report: &mut FindingReport) -> bool {
         let was_over_limit = self.is_over_alias_limit();
         self.alias_bytes = self.alias_bytes.saturating_add(size);
@@ -300,10 +308,10 @@ impl<'a> YamlTreeBuilder<'a> {
         let event_span = self.last_span;
         match parser_event {
             Event::DocumentStart(_) => {
-                self.first_document_anchor = self.anchors.last_key_value().map_or(0, |(number, _)| number + 1);
+                self.first_document_anchor = self.anchors.last_key_value().map_or(0, |(anchor_id, _)| anchor_id + 1);
                 self.has_errors = false;
             }
-            Event::Scalar(text, style, anchor, tag) => {
+            Event::Scalar(text, style, anchor_id, tag) => {
                 let text = if self.masks_surrogates {
                     surrogates::unmask_surrogates(&text, style == ScalarStyle::DoubleQuoted)
                 } else {
@@ -316,22 +324,22 @@ impl<'a> YamlTreeBuilder<'a> {
                 }
                 let is_plain = style == ScalarStyle::Plain && !self.is_string_tag(tag, report);
                 let scalar = YamlScalar { text, is_plain };
-                self.add_node(YamlNode { span: event_span, value: YamlValue::Scalar(scalar) }, anchor, report);
+                self.add_node(YamlNode { span: event_span, value: YamlValue::Scalar(scalar) }, anchor_id, report);
             }
-            Event::Alias(anchor) => self.expand_alias(anchor, report),
-            Event::SequenceStart(anchor, tag) => {
+            Event::Alias(anchor_id) => self.expand_alias(anchor_id, report),
+            Event::SequenceStart(anchor_id, tag) => {
                 self.is_string_tag(tag, report);
-                self.open_collection(anchor, CollectionContent::List(Vec::new()), report);
+                self.open_collection(anchor_id, CollectionContent::List(Vec::new()), report);
             }
-            Event::MappingStart(anchor, tag) => {
+            Event::MappingStart(anchor_id, tag) => {
                 self.is_string_tag(tag, report);
                 let map = CollectionContent::Map { entries: Vec::new(), key_lines: BTreeMap::new(), key: None };
-                self.open_collection(anchor, map, report);
+                self.open_collection(anchor_id, map, report);
             }
             Event::SequenceEnd | Event::MappingEnd => {
                 if self.excess_depth > 0 {
                     self.excess_depth -= 1;
-                } else if let Some(collection) = self.stack.pop() {
+                } else if let Some(collection) = self.open_collections.pop() {
                     self.close_collection(collection, event_span, report);
                 }
             }
@@ -339,8 +347,8 @@ impl<'a> YamlTreeBuilder<'a> {
         }
     }
 
-    fn open_collection(&mut self, anchor: usize, content: CollectionContent, report: &mut FindingReport) {
-        if self.excess_depth > 0 || self.stack.len() >= MAX_DEPTH {
+    fn open_collection(&mut self, anchor_id: usize, content: CollectionContent, report: &mut FindingReport) {
+        if self.excess_depth > 0 || self.open_collections.len() >= MAX_DEPTH {
             if self.excess_depth == 0 {
                 self.has_errors = true;
                 let message = format!("more than {MAX_DEPTH} levels of nesting");
@@ -349,9 +357,11 @@ impl<'a> YamlTreeBuilder<'a> {
             self.excess_depth += 1;
             return;
         }
-        let is_key =
-            matches!(self.stack.last(), Some(OpenCollection { content: CollectionContent::Map { key: None, .. }, .. }));
-        self.stack.push(OpenCollection { start: self.last_span, anchor, is_key, content });
+        let is_key = matches!(
+            self.open_collections.last(),
+            Some(OpenCollection { content: CollectionContent::Map { key: None, .. }, .. })
+        );
+        self.open_collections.push(OpenCollection { start: self.last_span, anchor_id, is_key, content });
     }
 
     fn close_collection(&mut self, collection: OpenCollection, end: SourceSpan, report: &mut FindingReport) {
@@ -366,29 +376,32 @@ impl<'a> YamlTreeBuilder<'a> {
             let message = "a list or a map cannot be a key";
             let help = "put a text that begins with a bracket in quotes".to_owned();
             report.add(Code::UnsupportedYaml, self.file, node.head_span(), message, Some(help));
-            if let Some(OpenCollection { content: CollectionContent::Map { key, .. }, .. }) = self.stack.last_mut() {
+            if let Some(OpenCollection { content: CollectionContent::Map { key, .. }, .. }) =
+                self.open_collections.last_mut()
+            {
                 *key = Some(PendingKey::Refused);
             }
             return;
         }
-        self.add_node(node, collection.anchor, report);
+        self.add_node(node, collection.anchor_id, report);
     }
 
-    fn expand_alias(&mut self, anchor: usize, report: &mut FindingReport) {
-        let Some(target) = self.anchors.get(&anchor) else {
+    fn expand_alias(&mut self, anchor_id: usize, report: &mut FindingReport) {
+        let Some(anchored_node) = self.anchors.get(&anchor_id) else {
             self.has_errors = true;
             let help = "write the value out".to_owned();
             report.add(Code::UnsupportedYaml, self.file, self.last_span, "an alias inside its own target", Some(help));
             self.add_node(null_node(self.last_span), 0, report);
             return;
         };
-        if anchor < self.first_document_anchor {
-            // The value is used all the same, so that it does not seem to be missing.
+        if anchor_id < self.first_document_anchor {
+            // The anchor is in an earlier document, which is an error. Still expand the alias, so that the field is not
+            // also reported as missing.
             self.has_errors = true;
             self.cross_document_aliases += 1;
             let line = self.last_span.line as usize;
             let column = self.last_span.column as usize - 1;
-            // To name the anchor's line, the whole file is searched.
+            // Each diagnosis searches the whole file for the anchor, so only the first few aliases are diagnosed.
             if self.cross_document_aliases <= MAX_SYNTAX_ERRORS {
                 match syntax_errors::diagnose_alias(self.text, line, column) {
                     Some(mistake) => self.report_mistake(mistake, report),
@@ -396,32 +409,32 @@ impl<'a> YamlTreeBuilder<'a> {
                 }
             }
         }
-        let size = estimated_bytes(target);
-        let depth = nesting_depth(target);
-        // The depth of the alias's target counts too.
+        let size = estimated_bytes(anchored_node);
+        let depth = nesting_depth(anchored_node);
+        // The expanded alias must also stay within the nesting limit.
         let mut node = null_node(self.last_span);
-        if depth + self.stack.len() > MAX_DEPTH {
+        if depth + self.open_collections.len() > MAX_DEPTH {
             self.has_errors = true;
             report.add(Code::LimitExceeded, self.file, self.last_span, "an alias makes this document too deep", None);
         } else if self.reserve_alias_bytes(size, report)
-            && let Some(target) = self.anchors.get(&anchor)
+            && let Some(anchored_node) = self.anchors.get(&anchor_id)
         {
-            node.value = target.value.clone();
+            node.value = anchored_node.value.clone();
         }
         self.add_node(node, 0, report);
     }
 
     /// Adds a finished node to its list, map or document.
-    fn add_node(&mut self, node: YamlNode, anchor: usize, report: &mut FindingReport) {
+    fn add_node(&mut self, node: YamlNode, anchor_id: usize, report: &mut FindingReport) {
         if self.excess_depth > 0 {
             return;
         }
-        if anchor > 0 && self.reserve_alias_bytes(estimated_bytes(&node), report) {
-            self.anchors.insert(anchor, node.clone());
+        if anchor_id > 0 && self.reserve_alias_bytes(estimated_bytes(&node), report) {
+            self.anchors.insert(anchor_id, node.clone());
         }
         let file = self.file;
-        let is_top_level = self.stack.len() == 1;
-        match self.stack.last_mut().map(|collection| &mut collection.content) {
+        let is_top_level = self.open_collections.len() == 1;
+        match self.open_collections.last_mut().map(|collection| &mut collection.content) {
             None => self.root = Some(node),
             Some(CollectionContent::List(items)) => items.push(node),
             Some(CollectionContent::Map { entries, key_lines, key }) => match key.take() {
@@ -502,7 +515,7 @@ impl<'a> YamlTreeBuilder<'a> {
     }
 }
 
-/// About how many bytes of memory a copy takes.
+/// The estimated memory of a deep copy of this node, in bytes.
 fn estimated_bytes(node: &YamlNode) -> usize {
     VALUE_OVERHEAD_BYTES
         + match &node.value {

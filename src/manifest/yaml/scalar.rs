@@ -19,7 +19,7 @@ pub enum ResolvedScalar {
     Str,
 }
 
-/// Resolves an unquoted scalar.
+/// Determines the type and value of an unquoted scalar by the YAML 1.2 core schema.
 pub fn resolve(text: &str) -> ResolvedScalar {
     match text {
         "" | "~" | "null" | "Null" | "NULL" => return ResolvedScalar::Null,
@@ -28,7 +28,7 @@ pub fn resolve(text: &str) -> ResolvedScalar {
         ".nan" | ".NaN" | ".NAN" => return ResolvedScalar::Float(f64::NAN),
         _ => {}
     }
-    // A fast path: most texts are not numbers and do not begin like one.
+    // A fast path: most strings are not numbers and do not begin like one.
     if !text.starts_with(|c: char| c.is_ascii_digit() || matches!(c, '+' | '-' | '.')) {
         return ResolvedScalar::Str;
     }
@@ -45,8 +45,8 @@ pub fn resolve(text: &str) -> ResolvedScalar {
     }
 }
 
-/// `[-+]?[0-9]+`, `0o[0-7]+`, `0x[0-9a-fA-F]+`. A number that is too large becomes a float, so that it is still a
-/// number.
+/// Parses a YAML 1.2 integer: `[-+]?[0-9]+`, `0o[0-7]+` or `0x[0-9a-fA-F]+`. A number that is too large becomes a
+/// float, so that it is still a number.
 fn parse_integer(text: &str) -> Option<ResolvedScalar> {
     let (digits, radix) = match text.as_bytes() {
         [b'0', b'o', ..] => (&text[2..], 8),
@@ -64,7 +64,7 @@ fn parse_integer(text: &str) -> Option<ResolvedScalar> {
     })
 }
 
-/// `[-+]? ( \. [0-9]+ | [0-9]+ ( \. [0-9]* )? ) ( [eE] [-+]? [0-9]+ )?`
+/// Whether the string is a YAML 1.2 float: `[-+]? ( \. [0-9]+ | [0-9]+ ( \. [0-9]* )? ) ( [eE] [-+]? [0-9]+ )?`
 fn is_decimal_float(text: &str) -> bool {
     let text = text.strip_prefix(['+', '-']).unwrap_or(text);
     let (mantissa, exponent) = match text.split_once(['e', 'E']) {
@@ -103,7 +103,7 @@ impl fmt::Display for Yaml11Meaning {
     }
 }
 
-/// How YAML 1.1 reads this unquoted scalar. None: YAML 1.2 reads it in the same way.
+/// How YAML 1.1 reads this unquoted scalar. Returns `None` if YAML 1.2 reads it in the same way.
 pub fn yaml11_meaning(text: &str) -> Option<Yaml11Meaning> {
     const YAML11_BOOLEANS: [&str; 6] = ["yes", "no", "on", "off", "y", "n"];
     if text.len() <= 3 && YAML11_BOOLEANS.iter().any(|word| word.eq_ignore_ascii_case(text)) {

@@ -1,37 +1,40 @@
-//! Pairs of escapes such as `\ud83d\ude00`, with which JSON writes a character above U+FFFF. The parser refuses them.
+//! Supports UTF-16 surrogate pair escapes such as `\ud83d\ude00`. JSON uses them for characters above U+FFFF, but the
+//! YAML parser refuses them.
 //!
-//! [`mask_surrogates`] makes each half an escape for a private character (`\ue83d\uee00`) before the text is parsed, so
-//! no column changes. [`unmask_surrogates`] puts the character into the text that was read. If the file has such
-//! private characters itself, nothing is replaced, and the parser names the pair.
+//! Before parsing, [`mask_surrogates`] replaces each surrogate escape by a private-use escape of the same length
+//! (`\ue83d\uee00`), so no column changes. After parsing, [`unmask_surrogates`] restores the real character. If the
+//! file already contains such private-use characters, nothing is masked and the parser reports the pair.
 
-/// The private characters that stand for halves: U+E800 to U+EFFF for U+D800 to U+DFFF.
+/// The private-use characters U+E800 to U+EFFF, which stand in for the surrogates U+D800 to U+DFFF during parsing.
 const PLACEHOLDER_RANGE: std::ops::RangeInclusive<char> = '\u{E800}'..='\u{EFFF}';
 
-/// Replaces all pairs. None: there is nothing to replace.
+/// Replaces all surrogate pair escapes by private-use escapes. Returns `None` if the text has no such escapes, or
+/// already contains placeholder characters.
 pub fn mask_surrogates(text: &str) -> Option<String> {
     let has_pairs = ["\\ud", "\\uD"].iter().any(|prefix| text.contains(prefix));
     if !has_pairs || has_placeholders(text) {
         return None;
     }
-    let mut masked = text.as_bytes().to_vec();
+    let mut masked_bytes = text.as_bytes().to_vec();
     let mut offset = 0;
     while let Some(distance) = text[offset..].find('\\') {
         offset += distance;
         match (surrogate_at(text, offset, 0xD8), surrogate_at(text, offset + 6, 0xD8)) {
             (Some(..0x400), Some(0x400..)) => {
-                // `d` becomes `e`, and `D` becomes `E`.
-                masked[offset + 2] += 1;
-                masked[offset + 8] += 1;
+                // Turn `\udXXX` into `\ueXXX` by incrementing the first hex digit, in either case.
+                masked_bytes[offset + 2] += 1;
+                masked_bytes[offset + 8] += 1;
                 offset += 12;
             }
-            // The character after a backslash does not begin an escape.
+            // Also skip the escaped character, so that the second backslash of `\\` is not taken for a new escape.
             _ => offset += 1 + text[offset + 1..].chars().next().map_or(0, char::len_utf8),
         }
     }
-    String::from_utf8(masked).ok()
+    String::from_utf8(masked_bytes).ok()
 }
 
-/// Restores the masked pairs. Only in double quotes do they stand for a character; elsewhere they are plain text.
+/// Reverses [`mask_surrogates`] in one parsed scalar. In double quotes a masked pair becomes the real character.
+/// Elsewhere escapes are literal text, so the original escape is restored.
 pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     let mut unmasked = String::with_capacity(text.len());
     let mut offset = 0;
@@ -53,8 +56,8 @@ pub fn unmask_surrogates(text: &str, is_double_quoted: bool) -> String {
     unmasked
 }
 
-/// Reads the escape `\uXXXX` at this place, if it is in the 2,048 characters that begin at `first_high_byte` times 256,
-/// and returns its position among them.
+/// Parses a `\uXXXX` escape at this byte offset, and returns its distance from the code point `first_high_byte << 8`.
+/// Returns `None` unless the distance is below 0x800, the size of the surrogate range.
 fn surrogate_at(text: &str, offset: usize, first_high_byte: u32) -> Option<u32> {
     let digits = text.get(offset..offset + 6)?.strip_prefix("\\u")?;
     let value = u32::from_str_radix(digits, 16).ok()?;
@@ -73,8 +76,8 @@ mod tests {
 
     #[test]
     fn surrogate_pairs_become_characters_and_other_text_stays() {
-        let masked = mask_surrogates(r#"{"a": "x\ud83d\ude00", "b": "\\ud83d\\ude00"} # \uD83D\uDE00"#).unwrap();
-        assert_eq!(masked, r#"{"a": "x\ue83d\uee00", "b": "\\ud83d\\ude00"} # \uE83D\uEE00"#);
+        let masked_bytes = mask_surrogates(r#"{"a": "x\ud83d\ude00", "b": "\\ud83d\\ude00"} # \uD83D\uDE00"#).unwrap();
+        assert_eq!(masked_bytes, r#"{"a": "x\ue83d\uee00", "b": "\\ud83d\\ude00"} # \uE83D\uEE00"#);
         assert_eq!(unmask_surrogates("x\u{E83D}\u{EE00}ä", true), "x😀ä");
         assert_eq!(unmask_surrogates(r"x\uE83d\uee00ä", false), r"x\uD83d\ude00ä");
         assert_eq!(mask_surrogates(r#""\ud83d""#).as_deref(), Some(r#""\ud83d""#), "half a pair");

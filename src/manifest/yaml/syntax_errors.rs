@@ -1,10 +1,10 @@
 //! Finds the typing mistake that caused a syntax error.
 //!
-//! Input → output: a text, and the parser's error → a [`SyntaxMistake`]: the place to change, what is
-//! wrong there, and what to write. None: only the parser's message is known.
+//! Input → output: a string, and the parser's error → a [`SyntaxMistake`]: the position to change, what is wrong there,
+//! and what to write. Returns `None` if only the parser's message is known.
 //!
-//! A parser often notices a mistake only in the next line, so the lines above are looked at too. Whatever is decided
-//! here, the text is no YAML: nothing in this file changes what a valid text means.
+//! The parser often notices a mistake only on the next line, so the preceding lines are examined too. This module runs
+//! only after a syntax error: it affects the message, never the meaning of valid YAML.
 
 use hafen_model::text::suggest;
 use std::ops::Range;
@@ -20,8 +20,8 @@ pub struct SyntaxMistake {
     pub help: String,
 }
 
-/// Characters that cannot begin a text without quotes.
-const INDICATORS: &str = "@%`,]}|>?*&!";
+/// YAML indicator characters that cannot begin an unquoted scalar.
+const YAML_INDICATORS: &str = "@%`,]}|>?*&!";
 /// `---` in a line of its own ends a document.
 const DOCUMENT_SEPARATOR: &str = "---";
 
@@ -29,38 +29,39 @@ const DOCUMENT_SEPARATOR: &str = "---";
 pub fn diagnose(text: &str, parser_message: &str, line: usize, column: usize) -> Option<SyntaxMistake> {
     let lines: Vec<&str> = text.lines().collect();
     let last_content_line = (0..lines.len()).rev().find(|line_index| has_content(lines[*line_index]))?;
-    // At the end of the text the parser names a place after it.
+    // For an error at the end of the input, the parser reports a position past the last line. Use the end of the last
+    // line with content instead.
     let (line_index, column) = if line > last_content_line + 1 {
         (last_content_line, char_count(lines[last_content_line]))
     } else {
         (line.max(1) - 1, column)
     };
     let source = SourceLines { lines };
-    match ParserError::classify(parser_message) {
-        ParserError::Tab => source.tab_in_indentation(line_index),
-        ParserError::Whitespace => source.tab_after_indicator(line_index),
-        ParserError::UnknownAnchor => source.unknown_alias(line_index, column),
-        ParserError::Escape => source.invalid_escape(line_index, column),
-        ParserError::TrailingContent => source.text_after_quote(line_index, column),
-        ParserError::QuotedScalar => source.unclosed_quote(line_index, column),
-        ParserError::FlowCollection => source.bracket_mistake(line_index, column),
-        ParserError::SimpleKey => source.mistake_at_or_above(line_index, 3),
-        ParserError::MappingValue => source
-            .colon_in_value(line_index, column)
+    match ParserErrorKind::classify(parser_message) {
+        ParserErrorKind::Tab => source.diagnose_tab_in_indentation(line_index),
+        ParserErrorKind::Whitespace => source.diagnose_tab_after_indicator(line_index),
+        ParserErrorKind::UnknownAnchor => source.diagnose_unknown_alias(line_index, column),
+        ParserErrorKind::Escape => source.diagnose_invalid_escape(line_index, column),
+        ParserErrorKind::TrailingContent => source.diagnose_text_after_quote(line_index, column),
+        ParserErrorKind::QuotedScalar => source.diagnose_unclosed_quote(line_index, column),
+        ParserErrorKind::FlowCollection => source.bracket_mistake(line_index, column),
+        ParserErrorKind::SimpleKey => source.mistake_at_or_above(line_index, 3),
+        ParserErrorKind::MappingValue => source
+            .diagnose_colon_in_value(line_index, column)
             .or_else(|| source.mistake_at_or_above(line_index, 2))
-            .or_else(|| Some(source.wrong_indentation(line_index))),
-        ParserError::ExpectedKey => source
-            .text_after_bracket(line_index, column)
+            .or_else(|| Some(source.diagnose_wrong_indentation(line_index))),
+        ParserErrorKind::ExpectedKey => source
+            .diagnose_text_after_bracket(line_index, column)
             .or_else(|| source.mistake_at_or_above(line_index, 1))
-            .or_else(|| Some(source.wrong_indentation(line_index))),
-        ParserError::SequenceEntry => source.list_after_key(line_index, column),
-        ParserError::Other => source.unquoted_indicator(line_index, column),
+            .or_else(|| Some(source.diagnose_wrong_indentation(line_index))),
+        ParserErrorKind::SequenceEntry => source.diagnose_list_after_key(line_index, column),
+        ParserErrorKind::Other => source.diagnose_unquoted_indicator(line_index, column),
     }
 }
 
 /// The kinds of errors of `saphyr_parser`, which distinguishes them only by their messages.
 #[derive(Clone, Copy)]
-enum ParserError {
+enum ParserErrorKind {
     Tab,
     Whitespace,
     UnknownAnchor,
@@ -75,9 +76,9 @@ enum ParserError {
     Other,
 }
 
-impl ParserError {
-    /// Phrases in the parser's messages. The first one that a message contains decides.
-    const PHRASES: [(&str, Self); 15] = [
+impl ParserErrorKind {
+    /// Maps phrases in the parser's error messages to kinds of errors. The first phrase that matches wins.
+    const MESSAGE_PHRASES: [(&str, Self); 15] = [
         ("tab", Self::Tab),
         ("valid YAML whitespace", Self::Whitespace),
         ("unknown anchor", Self::UnknownAnchor),
@@ -96,13 +97,17 @@ impl ParserError {
     ];
 
     fn classify(message: &str) -> Self {
-        Self::PHRASES.into_iter().find(|(phrase, _)| message.contains(phrase)).map_or(Self::Other, |(_, kind)| kind)
+        Self::MESSAGE_PHRASES
+            .into_iter()
+            .find(|(phrase, _)| message.contains(phrase))
+            .map_or(Self::Other, |(_, kind)| kind)
     }
 }
 
-/// Says why the alias at this place has no target. None: the alias is inside its own target.
+/// Explains why the YAML alias at this position has no anchor. Returns `None` if its document does define the anchor
+/// earlier, which means that the alias is inside the anchored value.
 pub fn diagnose_alias(text: &str, line: usize, column: usize) -> Option<SyntaxMistake> {
-    SourceLines { lines: text.lines().collect() }.unknown_alias(line.max(1) - 1, column)
+    SourceLines { lines: text.lines().collect() }.diagnose_unknown_alias(line.max(1) - 1, column)
 }
 
 struct SourceLines<'a> {
@@ -114,7 +119,7 @@ impl<'a> SourceLines<'a> {
         self.lines.get(line_index).copied().unwrap_or_default()
     }
 
-    /// The line from a column on, without a comment and space at its end.
+    /// The rest of a line from `column` on, without a trailing comment or trailing whitespace.
     fn text_from(&self, line_index: usize, column: usize) -> &'a str {
         let rest = from_column(self.line(line_index), column);
         rest.find(" #").map_or(rest, |end| &rest[..end]).trim_end()
@@ -144,13 +149,14 @@ impl<'a> SourceLines<'a> {
         self.mistake_at(line_index, indent, char_count(self.text_from(line_index, indent)), message.into(), help)
     }
 
-    /// The line above that is not empty and no comment.
+    /// The index of the nearest line above that is neither empty nor a comment.
     fn previous_content_line(&self, line_index: usize) -> Option<usize> {
         (0..line_index).rev().find(|index| has_content(self.line(*index)))
     }
 
-    fn tab_in_indentation(&self, reported_line: usize) -> Option<SyntaxMistake> {
-        // For a tab in front of a text's second line, the parser names the first line.
+    fn diagnose_tab_in_indentation(&self, reported_line: usize) -> Option<SyntaxMistake> {
+        // Check the neighbouring lines too: for a tab before the second line of a scalar, the parser reports the
+        // scalar's first line.
         for line_index in reported_line.saturating_sub(1)..=reported_line + 1 {
             let line = self.line(line_index);
             let (indentation, content) = line.split_at(indent_width(line));
@@ -165,7 +171,7 @@ impl<'a> SourceLines<'a> {
         None
     }
 
-    fn tab_after_indicator(&self, line_index: usize) -> Option<SyntaxMistake> {
+    fn diagnose_tab_after_indicator(&self, line_index: usize) -> Option<SyntaxMistake> {
         let line = self.line(line_index);
         let indicator_offset = [":\t", "-\t"].iter().find_map(|pair| line.find(pair))?;
         let column = char_count(&line[..=indicator_offset]);
@@ -176,7 +182,7 @@ impl<'a> SourceLines<'a> {
         })
     }
 
-    fn unknown_alias(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+    fn diagnose_unknown_alias(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let alias_text = from_column(self.line(line_index), column);
         let name = alias_text.strip_prefix('*')?.split([' ', '\t', ',', ']', '}']).next().unwrap_or_default();
         let document_start = (0..=line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
@@ -194,7 +200,7 @@ impl<'a> SourceLines<'a> {
         } else {
             let known_anchors = (document_start..=line_index).flat_map(|line| anchors_in(self.line(line)));
             let Some(nearest) = suggest::closest_match(name, known_anchors) else {
-                return self.unquoted_indicator(line_index, column);
+                return self.diagnose_unquoted_indicator(line_index, column);
             };
             (format!("there is no anchor `{name}`"), format!("did you mean `*{nearest}`?"))
         };
@@ -210,8 +216,8 @@ impl<'a> SourceLines<'a> {
         lines.find(|line| anchors_in(self.line(*line)).any(|anchor| anchor == name))
     }
 
-    /// A text that begins with a YAML indicator, and so needs quotes.
-    fn unquoted_indicator(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+    /// Diagnoses an unquoted string that begins with a YAML indicator such as `@`, and so needs quotes.
+    fn diagnose_unquoted_indicator(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let indent = indent_width(self.line(line_index));
         if ["{%", "{{"].iter().any(|prefix| from_column(self.line(line_index), indent).starts_with(prefix)) {
             let message = "this is a line of a template".to_owned();
@@ -223,7 +229,7 @@ impl<'a> SourceLines<'a> {
         }
         let text = self.text_from(line_index, column);
         let is_in_brackets = self.enclosing_bracket(line_index, column).is_some();
-        let indicator = text.chars().next().filter(|indicator| INDICATORS.contains(*indicator))?;
+        let indicator = text.chars().next().filter(|indicator| YAML_INDICATORS.contains(*indicator))?;
         let is_value = self.text_before(line_index, column).trim_end().ends_with([':', '-']);
         if matches!(indicator, ',' | ']' | '}') && (is_in_brackets || !is_value) {
             return Some(self.mistake_at(
@@ -248,8 +254,8 @@ impl<'a> SourceLines<'a> {
         ))
     }
 
-    /// An escape that does not exist, in the text in double quotes that begins here.
-    fn invalid_escape(&self, first_line: usize, column: usize) -> Option<SyntaxMistake> {
+    /// Diagnoses an invalid escape sequence in the double-quoted string that begins at this position.
+    fn diagnose_invalid_escape(&self, first_line: usize, column: usize) -> Option<SyntaxMistake> {
         for line_index in first_line..self.lines.len() {
             let start = if line_index == first_line { column + 1 } else { 0 };
             let line: Vec<char> = self.line(line_index).chars().collect();
@@ -281,16 +287,17 @@ impl<'a> SourceLines<'a> {
         None
     }
 
-    /// Text after a quote that closes a value.
-    fn text_after_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let before = self.text_before(line_index, column);
-        let quote = before.chars().rev().find(|c| matches!(c, '"' | '\''))?;
+    /// Diagnoses extra text after the closing quote of a string.
+    fn diagnose_text_after_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+        let line_prefix = self.text_before(line_index, column);
+        let quote = line_prefix.chars().rev().find(|c| matches!(c, '"' | '\''))?;
 
-        if has_unpaired(quote, before) {
-            // This quote should open a text, but it closes one from above.
+        if has_unpaired(quote, line_prefix) {
+            // This quote was meant to open a string, but it closes an unterminated string from an earlier line.
             let opening_line =
                 (0..line_index).rev().find(|opening_line| has_unpaired(quote, self.line(*opening_line)))?;
-            return self.unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
+            return self
+                .diagnose_unclosed_quote(opening_line, char_count(self.line(opening_line).split(quote).next()?));
         }
         let rest_width = char_count(self.text_from(line_index, column));
         let message = format!("the text ends at the `{quote}` before this");
@@ -301,7 +308,7 @@ impl<'a> SourceLines<'a> {
         Some(self.mistake_at(line_index, column, rest_width, message, help.to_owned()))
     }
 
-    fn unclosed_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+    fn diagnose_unclosed_quote(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let text = self.text_from(line_index, column);
         let quote = text.chars().next().filter(|c| matches!(c, '"' | '\''))?;
         let (message, help) = if text.len() > 2 && text.ends_with("\\\"") {
@@ -312,7 +319,7 @@ impl<'a> SourceLines<'a> {
         Some(self.mistake_at(line_index, column, char_count(text), message.to_owned(), help))
     }
 
-    /// The innermost bracket that is open at this place: its line, column and character.
+    /// The innermost bracket that is open at this position: its line, column and character.
     fn enclosing_bracket(&self, line_index: usize, column: usize) -> Option<(usize, usize, char)> {
         let document_start = (0..line_index).rev().find(|line| self.is_separator(*line)).unwrap_or(0);
         let mut open_brackets = Vec::new();
@@ -340,19 +347,20 @@ impl<'a> SourceLines<'a> {
         open_brackets.pop()
     }
 
-    /// A bracket that is not closed, or a comma that is missing in it.
+    /// Diagnoses an unclosed bracket, or a missing comma between the items in brackets.
     fn bracket_mistake(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let (bracket_line, bracket_column, opening) = self.enclosing_bracket(line_index, column)?;
+        let (bracket_line, bracket_column, opening_bracket) = self.enclosing_bracket(line_index, column)?;
 
         if bracket_line == line_index && column < char_count(self.line(line_index)) {
-            if let Some(closing) = self.text_from(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
+            if let Some(closing_bracket) =
+                self.text_from(line_index, column).chars().next().filter(|c| matches!(c, ']' | '}'))
             {
                 let help = "close every bracket with one of its own kind".to_owned();
                 return Some(self.mistake_at(
                     line_index,
                     column,
                     1,
-                    format!("`{closing}` does not close `{opening}`"),
+                    format!("`{closing_bracket}` does not close `{opening_bracket}`"),
                     help,
                 ));
             }
@@ -367,8 +375,8 @@ impl<'a> SourceLines<'a> {
                 return Some(self.missing_comma(above_index, char_count(text_above), 1));
             }
         }
-        let expected_closing = if opening == '[' { ']' } else { '}' };
-        let message = format!("this `{opening}` is not closed");
+        let expected_closing = if opening_bracket == '[' { ']' } else { '}' };
+        let message = format!("this `{opening_bracket}` is not closed");
         Some(self.mistake_at(
             bracket_line,
             bracket_column,
@@ -383,29 +391,29 @@ impl<'a> SourceLines<'a> {
         self.mistake_at(line_index, column, length, "a comma is missing".to_owned(), help)
     }
 
-    /// Text after a closed bracket.
-    fn text_after_bracket(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let before = self.text_before(line_index, column);
-        if !before.ends_with([']', '}']) {
+    /// Diagnoses an unquoted string that begins with a bracket and continues after the closing bracket.
+    fn diagnose_text_after_bracket(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+        let line_prefix = self.text_before(line_index, column);
+        if !line_prefix.ends_with([']', '}']) {
             return None;
         }
-        let value_offset = before.find(": ").or(before.find("- "))? + 2;
-        let column = char_count(&before[..value_offset]);
+        let value_offset = line_prefix.find(": ").or(line_prefix.find("- "))? + 2;
+        let column = char_count(&line_prefix[..value_offset]);
         let text = self.text_from(line_index, column);
         let message = "a text that begins with a bracket needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
 
-    /// A value with a `:` in it that would make it a key.
-    fn colon_in_value(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
-        let before = self.text_before(line_index, column);
-        let column = char_count(&before[..before.find(": ")? + 2]);
+    /// Diagnoses an unquoted value that contains a `:`, which YAML reads as the end of a key.
+    fn diagnose_colon_in_value(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+        let line_prefix = self.text_before(line_index, column);
+        let column = char_count(&line_prefix[..line_prefix.find(": ")? + 2]);
         let text = self.text_from(line_index, column);
         let message = "a text with `: ` in it, or with `:` at its end, needs quotes".to_owned();
         Some(self.mistake_at(line_index, column, char_count(text), message, format!("write `{}`", single_quoted(text))))
     }
 
-    fn list_after_key(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
+    fn diagnose_list_after_key(&self, line_index: usize, column: usize) -> Option<SyntaxMistake> {
         let text = self.text_from(line_index, column);
         let item = text.strip_prefix("- ")?;
         if !self.line(line_index).contains(": ") {
@@ -444,7 +452,7 @@ impl<'a> SourceLines<'a> {
             return Some(self.whole_line_mistake(line_index, message, format!("write `# {rest}` in the next line")));
         }
         if text.starts_with("{%") || text.starts_with("{{") {
-            return self.unquoted_indicator(line_index, indent_width(line));
+            return self.diagnose_unquoted_indicator(line_index, indent_width(line));
         }
         let is_item = text.starts_with("- ");
         let content = text.strip_prefix("- ").unwrap_or(text).trim_start();
@@ -478,7 +486,7 @@ impl<'a> SourceLines<'a> {
         Some(self.whole_line_mistake(line_index, "there is no `:` in this line", help))
     }
 
-    fn wrong_indentation(&self, line_index: usize) -> SyntaxMistake {
+    fn diagnose_wrong_indentation(&self, line_index: usize) -> SyntaxMistake {
         let help = match self.previous_content_line(line_index) {
             Some(above_index) => {
                 format!("begin it in the same column as line {}, or as another line above it", above_index + 1)
@@ -489,8 +497,8 @@ impl<'a> SourceLines<'a> {
     }
 }
 
-/// The length of the escape at the beginning of these characters. Err: there is no such escape; the length of what is
-/// wrong.
+/// The length of the escape sequence at the start of `text`. If the escape is invalid, `Err` holds the number of
+/// characters to highlight.
 fn escape_length(text: &[char]) -> Result<usize, usize> {
     let digit_count = match text.get(1) {
         Some('x') => 2,
@@ -525,7 +533,7 @@ fn has_unpaired(quote: char, text: &str) -> bool {
     text.matches(quote).count() % 2 == 1
 }
 
-/// Whether a text looks like the name of a field.
+/// Whether a string looks like the name of a field.
 fn is_key(text: &str) -> bool {
     !text.is_empty() && text.chars().all(|c| c.is_alphanumeric() || "_-./".contains(c))
 }
@@ -544,12 +552,12 @@ fn indent_width(line: &str) -> usize {
     line.len() - line.trim_start_matches([' ', '\t']).len()
 }
 
-/// A line from a column on.
+/// The rest of a line from `column` on. Columns count characters, from 0.
 fn from_column(line: &str, column: usize) -> &str {
     line.char_indices().nth(column).map_or("", |(offset, _)| &line[offset..])
 }
 
-/// A text in quotes that change nothing in it.
+/// Wraps a string in YAML single quotes, in which backslashes have no special meaning.
 fn single_quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "''"))
 }

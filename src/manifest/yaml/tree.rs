@@ -1,4 +1,4 @@
-//! A YAML document as a tree that records the place of every key and value. `parser` builds it.
+//! A YAML document as a tree that records the source span of every key and value. `parser` builds it.
 
 use super::scalar::{self, ResolvedScalar, Yaml11Meaning};
 use crate::SourceFile;
@@ -12,10 +12,11 @@ pub struct SourceSpan {
     pub column: u32,
     pub end_line: u32,
     pub end_column: u32,
-    /// The number of the file, from 1. 0: the file that is stored next to this span. With overlays, a document can
-    /// contain values from other files.
+    /// The index of the span's file in the list of source files, plus 1. 0 means unspecified: the span is then in the
+    /// file of its document. With overlays, a document can contain values from other files.
     pub file: u32,
-    /// How an overlay moved the value here: a position in the list of `overlay`, from 1. 0: the value is written here.
+    /// Identifies the overlay variable or patch that produced the value: an index into the list of
+    /// `overlay::Provenance` entries, plus 1. 0 means that the value is written directly in its document.
     pub provenance_id: u32,
 }
 
@@ -23,7 +24,7 @@ impl SourceSpan {
     /// The first character of a file.
     pub const FILE_START: Self = Self { line: 1, column: 1, end_line: 1, end_column: 2, file: 0, provenance_id: 0 };
 
-    /// Some columns of one line.
+    /// A span that covers a range of columns in one line.
     pub fn in_line(line: usize, columns: Range<usize>) -> Self {
         let line = line as u32;
         Self { line, column: columns.start as u32, end_line: line, end_column: columns.end as u32, ..Self::default() }
@@ -41,7 +42,7 @@ impl SourceSpan {
     }
 }
 
-/// A value and its place.
+/// A YAML value with its source span.
 #[derive(Debug, Clone)]
 pub struct YamlNode {
     pub span: SourceSpan,
@@ -55,7 +56,8 @@ pub enum YamlValue {
     Map(Vec<YamlEntry>),
 }
 
-/// A single value. If it is quoted, it is always a string.
+/// A YAML scalar. `is_plain` means that it is unquoted, so that its text decides its type; otherwise it is always a
+/// string.
 #[derive(Debug, Clone)]
 pub struct YamlScalar {
     pub text: String,
@@ -119,7 +121,7 @@ impl YamlNode {
         })
     }
 
-    /// The text, if this is a string.
+    /// The value of this node, if it is a string scalar.
     pub fn as_str(&self) -> Option<&str> {
         match &self.value {
             YamlValue::Scalar(scalar) if scalar.resolve() == ResolvedScalar::Str => Some(&scalar.text),
@@ -157,22 +159,22 @@ impl YamlNode {
         matches!(self.value, YamlValue::Map(_))
     }
 
-    /// The `kind` of the document with this root, if it is a known one.
+    /// For the root node of a document: its `kind`, if that is a known one.
     pub fn kind(&self) -> Option<Kind> {
         Kind::from_name(self.str_at(&["kind"])?)
     }
 
-    /// The `metadata.name` of the document with this root.
+    /// For the root node of a document: its `metadata.name`.
     pub fn name(&self) -> Option<&str> {
         self.str_at(&["metadata", "name"])
     }
 
-    /// The place of the name of the document with this root, or of its beginning if it has no name.
+    /// For the root node of a document: the span of `metadata.name`, or of the document's beginning if it has no name.
     pub fn name_span(&self) -> SourceSpan {
         self.get_path(&["metadata", "name"]).unwrap_or(self).head_span()
     }
 
-    /// A short part of the node to point at in messages. For lists and maps it is only their beginning.
+    /// A short span for findings to point at. For a multi-line list or map, this is only its first item or key.
     pub fn head_span(&self) -> SourceSpan {
         match &self.value {
             YamlValue::Scalar(_) => self.span,

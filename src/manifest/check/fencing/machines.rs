@@ -16,39 +16,41 @@ use std::collections::BTreeMap;
 
 /// A test agent that switches no machine.
 const DUMMY_AGENT: &str = "fence_dummy";
-/// Agents that take a plug although they have `port_as_ip`. All other agents with that parameter control only one
-/// machine.
+/// Fence agents that control several machines although they have the parameter `port_as_ip`. Every other agent with
+/// that parameter controls only one machine.
 const MULTI_PLUG_AGENTS: [&str; 2] = ["fence_powerman", "fence_vmware"];
 
 pub fn check(tree: &DocumentTree, catalogue: &AgentCatalogue, report: &mut FindingReport) {
     let mut devices: BTreeMap<&str, (DeviceId, FencingDevice)> = BTreeMap::new();
     for (doc, raw) in tree.devices() {
-        let device = to_device(raw);
+        let device = device_for_comparison(raw);
         check_missing_as_off(doc, &device, report);
-        // Skip devices that are never used: planned ones, and ones that prove nothing.
-        let is_foreign = device.agent.starts_with(FencingDevice::STONITH_PREFIX) || device.agent == DUMMY_AGENT;
-        if is_foreign || non_power_fencing_method(&raw.agent, [].iter()).is_some() {
+        // Skip devices that hafen never fences with: `stonith:` agents, the dummy agent, and agents that do not cut
+        // power.
+        let is_unsupported = device.agent.starts_with(FencingDevice::STONITH_PREFIX) || device.agent == DUMMY_AGENT;
+        if is_unsupported || non_power_fencing_method(&raw.agent, [].iter()).is_some() {
             continue;
         }
         devices.insert(&doc.name, (DeviceId::new(doc.name.as_str()), device));
     }
     let nodes: Vec<(NodeId, &Doc)> = tree.nodes().map(|(doc, _)| (NodeId::new(doc.name.as_str()), doc)).collect();
-    let mut uses: Vec<(&NodeId, &DeviceId, &FencingDevice)> = Vec::new();
+    let mut device_uses: Vec<(&NodeId, &DeviceId, &FencingDevice)> = Vec::new();
     let mut use_locations: Vec<(&Doc, SourceSpan)> = Vec::new();
     for ((node, doc), (_, raw)) in nodes.iter().zip(tree.nodes()) {
         for (level_index, level) in raw.fencing.iter().flatten().enumerate() {
             for (device_index, name) in level.iter().enumerate() {
                 let Some((name, device)) = devices.get(name.0.as_str()) else { continue };
-                uses.push((node, name, device));
+                device_uses.push((node, name, device));
                 use_locations.push((doc, doc.span(&["fencing", &level_index.to_string(), &device_index.to_string()])));
             }
         }
     }
 
-    for (use_index, other_index) in FencingDevice::find_conflicts(&uses, |device| is_single_machine(device, catalogue))
+    for (use_index, other_index) in
+        FencingDevice::find_conflicts(&device_uses, |device| is_single_machine(device, catalogue))
     {
-        let (node, name, device) = uses[use_index];
-        let (other_node, other_name, _) = uses[other_index];
+        let (node, name, device) = device_uses[use_index];
+        let (other_node, other_name, _) = device_uses[other_index];
         let (doc, span) = use_locations[use_index];
         let (other_doc, other_span) = use_locations[other_index];
         let location = report.format_location(other_doc.file, other_span);
@@ -86,8 +88,8 @@ fn check_missing_as_off(doc: &Doc, device: &FencingDevice, report: &mut FindingR
     report.add(Code::MissingIsOff, doc.file, span, message, Some("remove the line".into()));
 }
 
-/// Whether a device controls only one machine. If the agent's metadata is known, that is so if it has no parameter for
-/// a plug, or if that parameter can only be an address.
+/// Whether a fencing device controls only one machine. According to the agent's metadata, this is so if the agent has
+/// no plug parameter, or if the plug can only be the device's own IP address.
 fn is_single_machine(device: &FencingDevice, catalogue: &AgentCatalogue) -> bool {
     let Some(metadata) = catalogue.metadata.get(&device.agent) else {
         return device.controls_one_machine();
@@ -98,8 +100,9 @@ fn is_single_machine(device: &FencingDevice, catalogue: &AgentCatalogue) -> bool
     !takes_plug || plug_is_address
 }
 
-/// The device as it is in the spec. For secrets, only the reference to a file is filled in.
-fn to_device(raw: &RawFencingDevice) -> FencingDevice {
+/// Converts a FencingDevice document to the model, to compare it with other devices. Secrets are not resolved: each
+/// becomes a file reference that merely identifies it.
+fn device_for_comparison(raw: &RawFencingDevice) -> FencingDevice {
     let mut device = resolve_device(raw);
     for (name, secret) in raw.secrets.iter().flatten() {
         let sops_reference = secret.sops.as_ref().map(|sops| format!("{} {}", sops.file, sops.key));
@@ -124,7 +127,7 @@ mod tests {
         let catalogue = agent_snapshot::complete(AgentCatalogue::default(), &names);
         for agent in catalogue.metadata.keys() {
             let raw = serde_json::from_value(serde_json::json!({ "agent": agent })).unwrap();
-            let device = to_device(&raw);
+            let device = device_for_comparison(&raw);
             let by_metadata = is_single_machine(&device, &catalogue);
             if non_power_fencing_method(agent, [].iter()).is_none()
                 && ![DUMMY_AGENT, "fence_rcd_serial"].contains(&&**agent)

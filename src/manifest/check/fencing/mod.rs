@@ -19,7 +19,7 @@ use hafen_model::{AgentMetadata, Kind, NodeRole, QuorumLoss, duration, non_power
 use std::collections::{BTreeMap, BTreeSet};
 
 pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    check_levels(tree, report);
+    check_fencing_levels(tree, report);
     for (doc, raw) in tree.devices() {
         check_device(doc, raw, report);
     }
@@ -27,15 +27,15 @@ pub fn check(tree: &DocumentTree, topology: &ResourceTopology, report: &mut Find
         return;
     }
     check_unused_devices(tree, report);
-    let enabled = check_policy(tree, report);
+    let is_fencing_enabled = check_fencing_policy(tree, report);
     check_delays(tree, report);
-    if enabled {
+    if is_fencing_enabled {
         check_unfenced_nodes(tree, topology, report);
         check_watchdogs(tree, topology, report);
     }
 }
 
-fn check_levels(tree: &DocumentTree, report: &mut FindingReport) {
+fn check_fencing_levels(tree: &DocumentTree, report: &mut FindingReport) {
     for (doc, node) in tree.nodes() {
         for (level_index, level) in node.fencing.iter().flatten().enumerate() {
             let level_index = level_index.to_string();
@@ -69,14 +69,15 @@ fn check_device(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     check_params_are_not_secrets(doc, &raw.params, &raw.secrets, report);
 }
 
-/// Says what the agent does instead of cutting power. None: it cuts power.
+/// Describes what the fence agent does instead of cutting power, such as blocking storage. Returns `None` if the agent
+/// cuts power.
 fn effect_without_power_cut(raw: &RawFencingDevice) -> Option<&'static str> {
     let params = raw.params.iter().flat_map(BTreeMap::keys);
     non_power_fencing_method(&raw.agent, params.chain(raw.secrets.iter().flat_map(BTreeMap::keys)))
 }
 
-/// Reports a fence agent whose own metadata has no action to read the power state. Metadata from the snapshot is not
-/// used, because the snapshot never contains that action.
+/// Reports a fence agent that has no action to read the power state. Call this only with the metadata of an installed
+/// agent: the built-in snapshot does not record that action.
 pub fn check_status_action(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, report: &mut FindingReport) {
     if !metadata.can_read_power_state() && effect_without_power_cut(raw).is_none() {
         let message = format!(
@@ -100,8 +101,8 @@ fn check_unused_devices(tree: &DocumentTree, report: &mut FindingReport) {
     }
 }
 
-/// The delay counts towards the time of the fencing attempt. If it is as long as the attempt, no time is left to switch
-/// the node off.
+/// Reports devices whose `delay` is at least the Cluster's `fencing.timeout`. The delay counts towards that timeout, so
+/// no time would be left to switch the node off.
 fn check_delays(tree: &DocumentTree, report: &mut FindingReport) {
     let timeout = tree.fencing_timeout();
     for (doc, raw) in tree.devices() {
@@ -116,35 +117,37 @@ fn check_delays(tree: &DocumentTree, report: &mut FindingReport) {
 }
 
 /// Checks the Cluster's fencing settings. Returns whether fencing is enabled.
-fn check_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool {
+fn check_fencing_policy(tree: &DocumentTree, report: &mut FindingReport) -> bool {
     let Some((doc, cluster)) = tree.clusters().next() else { return false };
     let Some(fencing) = &cluster.fencing else { return true };
-    let enabled = fencing.enabled.unwrap_or(true);
-    if let Some(silence) = fencing.assume_off {
+    let is_fencing_enabled = fencing.enabled.unwrap_or(true);
+    if let Some(silent_time) = fencing.assume_off {
         let span = doc.key_span(&["fencing", "assumeOff"]);
-        if enabled {
+        if is_fencing_enabled {
             let help = "remove `assumeOff`; with fencing nothing needs to be assumed".to_owned();
             let message = "`assumeOff` has a meaning only with `enabled: false`";
             report.add(Code::ContradictingFields, doc.file, span, message, Some(help));
         } else {
-            let silence = hafen_model::duration::format(silence.0);
-            let message = format!("UNSAFE: a node that is silent for {silence} is taken to be off, even if it runs");
+            let silent_time = hafen_model::duration::format(silent_time.0);
+            let message =
+                format!("UNSAFE: a node that is silent for {silent_time} is taken to be off, even if it runs");
             report.add(Code::AssumeOff, doc.file, span, message, Some("use fencing devices instead".into()));
         }
-    } else if !enabled && tree.nodes().count() > 1 {
+    } else if !is_fencing_enabled && tree.nodes().count() > 1 {
         let message = "fencing is disabled: what ran on a lost node waits for it, or for an operator";
         let help = "after a loss run `hafen fence confirm NODE --reason WHY`, once the node is off".to_owned();
         report.add(Code::FencingDisabled, doc.file, doc.span(&["fencing", "enabled"]), message, Some(help));
     }
-    enabled
+    is_fencing_enabled
 }
 
-/// Reports nodes that cannot be proven off although they may run a resource that another node would have to take over.
+/// Reports nodes that have no fencing devices, but may run a resource that another node would have to take over.
 fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
     let eligibility = NodeEligibility::from_tree(tree);
     let mut unfenced_nodes = BTreeSet::new();
     for (index, (_, node)) in eligibility.nodes.iter().enumerate() {
-        // Skip remote nodes: a guest is fenced through its container, and no resource runs on other remote nodes yet.
+        // Skip remote nodes. As in Pacemaker, a guest node is fenced by stopping its container, and hafen does not yet
+        // run resources on other remote nodes.
         if node.role() != NodeRole::Remote && node.fencing.as_ref().is_none_or(Vec::is_empty) {
             unfenced_nodes.insert(index);
         }
@@ -154,7 +157,7 @@ fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report
             break;
         }
         let nodes = eligibility.eligible_nodes(topology, &resource.name);
-        if nodes.len() < 2 || !is_exclusive(topology, &resource.name, nodes.len()) {
+        if nodes.len() < 2 || !needs_failover(topology, &resource.name, nodes.len()) {
             continue;
         }
         for index in &nodes {
@@ -174,13 +177,15 @@ fn check_unfenced_nodes(tree: &DocumentTree, topology: &ResourceTopology, report
     }
 }
 
-/// A watchdog proves a node off only under two conditions: the node stops all its resources when it loses the quorum,
-/// and the other voters still have a majority.
+/// Checks the two conditions for fencing by watchdog: a node must stop all its resources when it loses quorum, and the
+/// other voters must still form a majority.
 fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mut FindingReport) {
-    let watchdogs: BTreeSet<&str> =
+    let watchdog_devices: BTreeSet<&str> =
         tree.devices().filter(|(_, raw)| raw.agent == WATCHDOG_AGENT).map(|(doc, _)| doc.name.as_str()).collect();
 
-    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| uses_any_device(node, &watchdogs)) else { return };
+    let Some((watchdog_node, _)) = tree.nodes().find(|(_, node)| uses_any_device(node, &watchdog_devices)) else {
+        return;
+    };
     let voter_count = tree.nodes().filter(|(_, node)| node.role().votes()).count();
     check_lease_timing(tree, watchdog_node, report);
     if voter_count < MIN_WATCHDOG_VOTERS {
@@ -200,7 +205,9 @@ fn check_watchdogs(tree: &DocumentTree, topology: &ResourceTopology, report: &mu
             continue;
         }
         let nodes = eligibility.eligible_nodes(topology, &doc.name);
-        if let Some(index) = nodes.into_iter().find(|index| uses_any_device(eligibility.nodes[*index].1, &watchdogs)) {
+        if let Some(index) =
+            nodes.into_iter().find(|index| uses_any_device(eligibility.nodes[*index].1, &watchdog_devices))
+        {
             let node = &eligibility.nodes[index].0.name;
             let message =
                 format!("`quorumLoss: {quorum_loss:?}` of `{}` does not go with the watchdog of `{node}`", doc.name);
@@ -214,7 +221,8 @@ fn uses_any_device(node: &RawNode, devices: &BTreeSet<&str>) -> bool {
     node.fencing.iter().flatten().flatten().any(|name| devices.contains(name.0.as_str()))
 }
 
-/// Checks that a node is certainly off when its lease ends.
+/// Checks that `leaseTtl` is long enough: the watchdog must have reset an isolated node before the node's lease
+/// expires.
 fn check_lease_timing(tree: &DocumentTree, watchdog_node: &Doc, report: &mut FindingReport) {
     let Some((doc, cluster)) = tree.clusters().next() else { return };
     let timing = lease_timing(cluster);
@@ -227,8 +235,8 @@ fn check_lease_timing(tree: &DocumentTree, watchdog_node: &Doc, report: &mut Fin
     }
 }
 
-/// Whether another node may have to take over the resource. False for a clone that has a copy on every node anyway.
-fn is_exclusive(topology: &ResourceTopology, resource: &str, eligible_count: usize) -> bool {
+/// Whether another node may have to take over the resource. False for a clone that has a replica on every node anyway.
+fn needs_failover(topology: &ResourceTopology, resource: &str, eligible_count: usize) -> bool {
     match topology.enclosing_clone(resource) {
         None => true,
         Some((_, clone)) => {

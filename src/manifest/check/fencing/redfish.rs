@@ -1,25 +1,25 @@
 //! Checks the settings of a FencingDevice with the agent `redfish`.
 //!
-//! Input → output: one FencingDevice → findings. The agent is a part of hafen, so it has no metadata that `agents`
-//! could check against.
+//! Input → output: one FencingDevice → findings. The agent is a part of hafen, so it has no metadata that
+//! `check::agents` could use.
 
 use crate::document::Doc;
 use crate::findings::{Code, FindingReport, did_you_mean};
 use crate::schema::raw::{RawFencingDevice, has_key};
 use std::collections::BTreeMap;
 
-const AGENT: &str = "redfish";
-const PARAMETERS: [&str; 8] = ["ip", "ipport", "url", "system", "username", "password", "ca", "insecure"];
+const REDFISH_AGENT: &str = "redfish";
+const REDFISH_PARAMS: [&str; 8] = ["ip", "ipport", "url", "system", "username", "password", "ca", "insecure"];
 
 pub fn check(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
-    if raw.agent != AGENT {
+    if raw.agent != REDFISH_AGENT {
         return;
     }
     check_unknown_params(doc, raw, report);
     check_address(doc, raw, report);
     check_tls_settings(doc, raw, report);
     for name in ["username", "password"] {
-        if !is_set(raw, name) {
+        if !has_param_or_secret(raw, name) {
             report_missing_param(doc, &format!("`{name}`"), missing_param_help(name, doc), report);
         }
     }
@@ -29,7 +29,7 @@ fn param<'a>(raw: &'a RawFencingDevice, name: &str) -> Option<&'a str> {
     raw.params.as_ref()?.get(name).map(|value| value.0.as_str())
 }
 
-fn is_set(raw: &RawFencingDevice, name: &str) -> bool {
+fn has_param_or_secret(raw: &RawFencingDevice, name: &str) -> bool {
     has_key(&raw.params, name) || has_key(&raw.secrets, name)
 }
 
@@ -41,24 +41,24 @@ fn missing_param_help(name: &str, doc: &Doc) -> String {
 }
 
 fn report_missing_param(doc: &Doc, parameter: &str, help: String, report: &mut FindingReport) {
-    let message = format!("`{AGENT}` needs the parameter {parameter}");
+    let message = format!("`{REDFISH_AGENT}` needs the parameter {parameter}");
     report.add(Code::MissingParameter, doc.file, doc.span(&["agent"]), message, Some(help));
 }
 
 fn check_unknown_params(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     let params = raw.params.iter().flat_map(BTreeMap::keys).map(|key| ("params", key));
     let secrets = raw.secrets.iter().flat_map(BTreeMap::keys).map(|key| ("secrets", key));
-    for (section, key) in params.chain(secrets).filter(|(_, key)| !PARAMETERS.contains(&key.as_str())) {
-        let message = format!("`{AGENT}` has no parameter `{key}`");
-        let help =
-            did_you_mean(key, PARAMETERS).unwrap_or_else(|| format!("its parameters are {}", PARAMETERS.join(", ")));
+    for (section, key) in params.chain(secrets).filter(|(_, key)| !REDFISH_PARAMS.contains(&key.as_str())) {
+        let message = format!("`{REDFISH_AGENT}` has no parameter `{key}`");
+        let help = did_you_mean(key, REDFISH_PARAMS)
+            .unwrap_or_else(|| format!("its parameters are {}", REDFISH_PARAMS.join(", ")));
         report.add(Code::UnknownParameter, doc.file, doc.key_span(&[section, key]), message, Some(help));
     }
 }
 
 fn check_address(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingReport) {
     match (param(raw, "ip"), param(raw, "url")) {
-        (None, None) if !is_set(raw, "ip") && !is_set(raw, "url") => {
+        (None, None) if !has_param_or_secret(raw, "ip") && !has_param_or_secret(raw, "url") => {
             report_missing_param(doc, "`ip` or `url`", "write where the BMC is: `ip: 192.0.2.101`".into(), report);
         }
         (Some(_), Some(_)) => {
@@ -94,7 +94,7 @@ fn check_tls_settings(doc: &Doc, raw: &RawFencingDevice, report: &mut FindingRep
     let span = doc.span(&["params", "insecure"]);
     match insecure {
         "false" => {}
-        "true" if is_set(raw, "ca") => {
+        "true" if has_param_or_secret(raw, "ca") => {
             let help = "keep `ca`".to_owned();
             report.add(Code::ContradictingFields, doc.file, span, "`insecure` makes `ca` useless", Some(help));
         }
