@@ -43,9 +43,9 @@ define_indexes! {
     ResourceIdx,
     /// A clone. Indexes are in order of name.
     CloneIdx,
-    /// What is placed as one: a whole clone, or a primitive that is not cloned.
+    /// A placement unit, which the planner places as a whole: a clone with all its replicas, or an uncloned primitive.
     UnitIdx,
-    /// A colocation between two units.
+    /// A colocation between two placement units.
     ColocationIdx,
     /// An instance that has a claim or an assignment. Indexes are in order of name.
     InstanceIdx,

@@ -1,8 +1,9 @@
 //! The planner: what should run where, and in which order.
 //!
-//! Answers: [`assign()`] where every instance belongs and which nodes to fence (run by the leader, committed as a
-//! delta); [`order()`] which actions lead from the present state to the assignment (run by every node on committed
-//! state); [`explain()`] why; [`predict()`] what a new spec would cause.
+//! [`assign()`] decides where every instance belongs and which nodes to fence. The leader runs it and commits the
+//! changes. [`order()`] finds the actions that lead from the current state to that assignment. Every node runs it on
+//! the committed state. [`explain()`] gives the reasons for a placement, and [`predict()`] shows what a new spec would
+//! cause.
 //!
 //! Input: a [`Spec`](hafen_model::Spec) and a [`State`](hafen_state::State). Output: values; the planner changes
 //! nothing.
@@ -55,7 +56,8 @@ pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_targe
 use hafen_model::Reason;
 use serde::{Deserialize, Serialize};
 
-/// What the planner intends for an instance. Plan, status, `why`, API and page all show this same answer.
+/// What the planner intends for an instance. `hafen plan`, `hafen status`, `hafen why`, the API and the console all
+/// show this verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Verdict {
     /// The instance is as it should be.

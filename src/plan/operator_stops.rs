@@ -18,12 +18,12 @@ pub struct OperatorStop<'a> {
     /// The resource, group or clone that the operator named.
     pub stopped_name: &'a ResourceId,
     pub stop_override: &'a Override,
-    /// False: the resource only needs one that is stopped.
+    /// True if the operator stopped this resource itself. False if the resource only depends on a stopped one.
     pub is_direct: bool,
 }
 
-/// Whether a maintenance, or an operator's stop of something that the target has changed, keeps the target from taking
-/// effect.
+/// Whether an override keeps the target from taking full effect. That is either a maintenance, or an operator's stop of
+/// a resource that the target has changed.
 pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
     if !state.awaited_monitors.is_empty() {
         return true;
@@ -31,7 +31,8 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
     if !state.overrides.values().any(|override_entry| defers_target(spec, state, override_entry)) {
         return false;
     }
-    // On a lost node nothing would happen without the maintenance either, so no prediction shows this case.
+    // Check outdated claims directly. If such a claim is on a lost node, the prediction below would show no action for
+    // it even without the maintenance.
     if state.claims.keys().any(|key| is_outdated_in_maintenance(state, key)) {
         return true;
     }
@@ -69,7 +70,7 @@ fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
     is_outdated && state.is_unmanaged_on(&key.instance.resource, &key.node)
 }
 
-/// Finds the resources that operators stopped and, by these verdicts, those that wait for them.
+/// Finds the resources that operators stopped. Uses `verdicts` to add the resources that wait for a stopped one.
 pub fn operator_stops<'a, 'v>(
     spec: &'a Spec,
     state: &'a State,
@@ -85,25 +86,26 @@ pub fn operator_stops<'a, 'v>(
     if stops.is_empty() {
         return OperatorStops::default();
     }
-    let mut followers: BTreeMap<ResourceId, Vec<ResourceId>> = BTreeMap::new();
+    let mut dependants_by_resource: BTreeMap<ResourceId, Vec<ResourceId>> = BTreeMap::new();
     for (id, verdict) in verdicts {
-        if let Some(required) = awaited_resource(verdict) {
-            followers.entry(required).or_default().push(id.resource.clone());
+        if let Some(required_resource) = awaited_resource(verdict) {
+            dependants_by_resource.entry(required_resource).or_default().push(id.resource.clone());
         }
     }
     let mut queue: Vec<ResourceId> = stops.keys().cloned().collect();
-    while let Some(required) = queue.pop() {
-        let stop = OperatorStop { is_direct: false, ..stops[&required] };
-        for follower in followers.remove(&required).unwrap_or_default() {
-            stops.entry(follower.clone()).or_insert(stop);
-            queue.push(follower);
+    while let Some(required_resource) = queue.pop() {
+        let stop = OperatorStop { is_direct: false, ..stops[&required_resource] };
+        for dependant in dependants_by_resource.remove(&required_resource).unwrap_or_default() {
+            stops.entry(dependant.clone()).or_insert(stop);
+            queue.push(dependant);
         }
     }
     OperatorStops(stops)
 }
 
 impl OperatorStops<'_> {
-    /// Why an instance with this verdict does not run, if the reason is an operator.
+    /// The operator's stop that keeps `instance` from running, directly or through a resource that it needs. None: no
+    /// operator's stop is the cause.
     pub fn stop_of(&self, instance: &InstanceId, verdict: &Verdict) -> Option<OperatorStop<'_>> {
         match verdict {
             Verdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_direct).copied(),
@@ -116,7 +118,7 @@ impl OperatorStops<'_> {
     }
 }
 
-/// The resource that must run first.
+/// The resource that an instance with this verdict is waiting for, if any.
 fn awaited_resource(verdict: &Verdict) -> Option<ResourceId> {
     let (Verdict::Wait(reason) | Verdict::Blocked(reason)) = verdict else { return None };
     Some(reason.prerequisite()?.resource)

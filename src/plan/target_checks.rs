@@ -4,8 +4,8 @@
 //! Input: the next spec, the state, and what the proposer allows. Output: the first reason to refuse. What a target
 //! would stop or interrupt is taken from the plan, because any field of any document can cause that.
 //!
-//! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). A target to which
-//! the cluster returns has passed those before.
+//! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). The target of a
+//! rollback passed those checks when it was first pushed.
 
 use crate::explain::predict::PredictedKind;
 use crate::{assign, predict};
@@ -14,7 +14,7 @@ use hafen_state::{ClaimKey, OverrideKind, Refusal, SECTIONS_LEVEL, STRICT_LEVEL,
 use jiff::{Timestamp, Zoned};
 use std::collections::BTreeSet;
 
-/// How many names one refusal shows.
+/// The maximum number of names in the message of a refusal.
 const MAX_NAMES_SHOWN: usize = 5;
 
 /// The checks that the proposer of a target waives.
@@ -35,7 +35,7 @@ impl WaivedChecks {
 pub struct TargetProposal<'a> {
     pub spec: &'a Spec,
     pub waived: WaivedChecks,
-    /// The node that proposes it, which is up even if the log does not know it yet.
+    /// The node that proposes the target. It counts as reachable even if the log does not list it as online yet.
     pub proposer: Option<&'a NodeId>,
     /// Wall time in ms since 1970, for change windows.
     pub now_ms: u64,
@@ -128,43 +128,45 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
     check_voters(spec, state, proposer)
 }
 
-/// The state as it is once this spec is the target, as far as the plan depends on it.
-fn state_under_target(next_spec: &Spec, state: &State) -> State {
+/// A copy of `state`, changed as if `next_spec` had become the target. Only the changes that affect planning are made.
+fn state_after_target_change(next_spec: &Spec, state: &State) -> State {
     let mut state = state.clone();
     state.preview_target_change(next_spec);
     state
 }
 
-/// Refuses a spec under which replicated data would lose its primary, or its protection.
+/// Refuses a spec that would leave a replicated resource without a node that can be primary, or would drop the record
+/// of which replicas have diverged.
 fn check_replicas(
     current_spec: &Spec,
     next_spec: &Spec,
     state: &State,
     waived: WaivedChecks,
 ) -> Result<(), TargetRefusal> {
-    let replicated: Vec<&ResourceId> =
+    let replicated_resources: Vec<&ResourceId> =
         state.primaries.keys().filter(|resource| current_spec.files.has_promote_if(resource)).collect();
-    if replicated.is_empty() {
+    if replicated_resources.is_empty() {
         return Ok(());
     }
-    let next_state = state_under_target(next_spec, state);
+    let next_state = state_after_target_change(next_spec, state);
     let renames = state.detect_renames(next_spec).unwrap_or_default();
-    let adds_replicated = next_spec
+    let adds_replicated_resource = next_spec
         .resources
         .keys()
         .any(|name| !current_spec.resources.contains_key(name) && next_spec.files.has_promote_if(name));
-    for resource in replicated {
+    for resource in replicated_resources {
         let name = renames.get(resource).unwrap_or(resource);
         if !next_spec.resources.contains_key(name) {
-            if state.feature_level < STRICT_LEVEL && adds_replicated {
+            if state.feature_level < STRICT_LEVEL && adds_replicated_resource {
                 return Err(TargetRefusal::RenamesAmongOlderNodes(resource.clone()));
             }
             continue;
         }
         let Some(primary) = next_state.primaries.get(name) else { continue };
         let Some(file_set) = next_spec.files.of_resource(name).filter(|file_set| file_set.promote_if.is_some()) else {
-            let Some(current_set) = current_spec.files.of_resource(resource) else { continue };
-            let Some(node) = primary.diverged.iter().find(|node| current_set.eligible_nodes.contains_key(*node)) else {
+            let Some(current_file_set) = current_spec.files.of_resource(resource) else { continue };
+            let Some(node) = primary.diverged.iter().find(|node| current_file_set.eligible_nodes.contains_key(*node))
+            else {
                 continue;
             };
             return Err(TargetRefusal::ForgetsDiverged { resource: resource.clone(), node: node.clone() });
@@ -179,8 +181,8 @@ fn check_replicas(
     Ok(())
 }
 
-/// Refuses a disturbing spec outside the change windows. Those of the present target count, so that a commit cannot
-/// open its own.
+/// Refuses a spec that would interrupt services while no change window is open. The windows of the current target
+/// apply, so that a commit cannot open a window for itself.
 fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u64) -> Result<(), TargetRefusal> {
     let now = i64::try_from(now_ms).ok().and_then(|ms| Timestamp::from_millisecond(ms).ok()).unwrap_or(Timestamp::MAX);
     let Err(WindowsClosed { until: next_opening }) =
@@ -190,7 +192,7 @@ fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u6
     };
     // Interruptions that would happen anyway do not count, such as the recovery from a failure.
     let already_disturbed = disturbed_names(current_spec, state);
-    let mut disturbed = disturbed_names(next_spec, &state_under_target(next_spec, state));
+    let mut disturbed = disturbed_names(next_spec, &state_after_target_change(next_spec, state));
     disturbed.retain(|name| !already_disturbed.contains(name));
     if disturbed.is_empty() {
         return Ok(());
@@ -202,44 +204,49 @@ fn check_window(current_spec: &Spec, next_spec: &Spec, state: &State, now_ms: u6
 fn disturbed_names(spec: &Spec, state: &State) -> Vec<String> {
     use PredictedKind::{Demote, Fence, Migrate, Move, Promote, Reload, Restart, Start, Stop};
     let mut names = Vec::new();
-    let mut seen = BTreeSet::new();
+    let mut seen_names = BTreeSet::new();
     for action in predict(spec, state) {
         match action.kind {
             Stop | Restart | Move | Demote | Fence => {}
             Start | Reload | Migrate | Promote => continue,
         }
         let name = action.instance.map_or_else(|| action.node.to_string(), |instance| instance.to_string());
-        if seen.insert(name.clone()) {
+        if seen_names.insert(name.clone()) {
             names.push(name);
         }
     }
     names
 }
 
-/// Refuses a spec that stops more than `maxRemovals` resources, all of them, or one that was taken over.
+/// Refuses a spec that stops more than `maxRemovals` resources, stops all resources, or stops a resource that was
+/// already running before hafen managed it.
 fn check_stops(current_spec: &Spec, next_spec: &Spec, state: &State) -> Result<(), TargetRefusal> {
-    let mut stopped =
-        running_but_unplaced(&without_explicit_stops(current_spec, next_spec), state_under_target(next_spec, state));
-    if stopped.is_empty() {
+    let mut stopped_resources = running_but_unplaced(
+        &without_explicit_stops(current_spec, next_spec),
+        state_after_target_change(next_spec, state),
+    );
+    if stopped_resources.is_empty() {
         return Ok(());
     }
     let already_unplaced = running_but_unplaced(current_spec, state.clone());
-    stopped.retain(|name| !already_unplaced.contains(name));
+    stopped_resources.retain(|name| !already_unplaced.contains(name));
     // An unmanaged resource that is removed from git keeps running.
-    stopped.retain(|name| current_spec.resources.get(name).is_none_or(|resource| resource.managed));
-    if stopped.len() > current_spec.cluster.max_removals as usize
-        || (next_spec.resources.is_empty() && !stopped.is_empty())
+    stopped_resources.retain(|name| current_spec.resources.get(name).is_none_or(|resource| resource.managed));
+    if stopped_resources.len() > current_spec.cluster.max_removals as usize
+        || (next_spec.resources.is_empty() && !stopped_resources.is_empty())
     {
-        return Err(TargetRefusal::StopsTooMany(stopped.into_iter().collect()));
+        return Err(TargetRefusal::StopsTooMany(stopped_resources.into_iter().collect()));
     }
-    stopped.retain(|name| state.rollout.taken_over.contains(name) && state.renamed_to(next_spec, name).is_none());
-    if !stopped.is_empty() {
-        return Err(TargetRefusal::StopsTakenOver(stopped.into_iter().collect()));
+    stopped_resources
+        .retain(|name| state.rollout.taken_over.contains(name) && state.renamed_to(next_spec, name).is_none());
+    if !stopped_resources.is_empty() {
+        return Err(TargetRefusal::StopsTakenOver(stopped_resources.into_iter().collect()));
     }
     Ok(())
 }
 
-/// The next spec, but with the target roles of the current one. `targetRole: Stopped` cannot be an oversight.
+/// A copy of `next_spec` in which resources with `targetRole: Stopped` keep their current target role. Such a stop is
+/// deliberate, so the check for accidental stops ignores it.
 fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
     let mut spec = next_spec.clone();
     for (name, resource) in &mut spec.resources {
@@ -252,7 +259,8 @@ fn without_explicit_stops(current_spec: &Spec, next_spec: &Spec) -> Spec {
     spec
 }
 
-/// The resources that run, and for which a spec has no node. A maintenance only delays their stop.
+/// The resources that run now but would get no node under `spec`. Maintenance is ignored, because it only delays their
+/// stop.
 fn running_but_unplaced(spec: &Spec, mut state: State) -> BTreeSet<ResourceId> {
     state.overrides.retain(|_, override_entry| override_entry.kind != OverrideKind::Maintenance);
     state.awaited_monitors.clear();
@@ -277,32 +285,33 @@ fn check_unmanaged(next_spec: &Spec, state: &State) -> Result<(), TargetRefusal>
     Ok(())
 }
 
-/// Nodes that have not joined yet get their vote when they join. The voters that have joined must have a quorum.
+/// Refuses a spec whose voters would have no quorum. Only voters that are already cluster members count, because a new
+/// node gets its vote when it becomes a member.
 fn check_voters(next_spec: &Spec, state: &State, proposer: Option<&NodeId>) -> Result<(), TargetRefusal> {
     let voters: Vec<&NodeId> =
         next_spec.nodes.iter().filter(|(_, node)| node.role.votes()).map(|(name, _)| name).collect();
     if voters.is_empty() {
         return Err(TargetRefusal::NoVoter);
     }
-    let joined: Vec<&NodeId> = voters.into_iter().filter(|name| state.nodes.contains_key(*name)).collect();
-    if joined.is_empty() {
+    let member_voters: Vec<&NodeId> = voters.into_iter().filter(|name| state.nodes.contains_key(*name)).collect();
+    if member_voters.is_empty() {
         let stays_voter = proposer
             .and_then(|proposer| next_spec.nodes.get(proposer))
             .is_some_and(|node| node.role != NodeRole::Agent);
         return if stays_voter { Ok(()) } else { Err(TargetRefusal::NoMember) };
     }
-    let reachable = joined.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
-    if reachable <= joined.len() / 2 {
-        return Err(TargetRefusal::NoQuorum { reachable, voters: joined.len() });
+    let reachable = member_voters.iter().filter(|name| proposer == Some(**name) || state.is_online(name)).count();
+    if reachable <= member_voters.len() / 2 {
+        return Err(TargetRefusal::NoQuorum { reachable, voters: member_voters.len() });
     }
     Ok(())
 }
 
 fn abbreviated_list(names: &[impl ToString]) -> String {
-    let shown: Vec<String> = names.iter().take(MAX_NAMES_SHOWN).map(ToString::to_string).collect();
+    let shown_names: Vec<String> = names.iter().take(MAX_NAMES_SHOWN).map(ToString::to_string).collect();
     match names.len().checked_sub(MAX_NAMES_SHOWN) {
-        None | Some(0) => shown.join(", "),
-        Some(hidden_count) => format!("{} and {hidden_count} more", shown.join(", ")),
+        None | Some(0) => shown_names.join(", "),
+        Some(hidden_count) => format!("{} and {hidden_count} more", shown_names.join(", ")),
     }
 }
 

@@ -2,8 +2,9 @@
 //!
 //! Input: a spec and a simulated state. Output: the attributes in that state.
 //!
-//! A copy of a promotable clone allows its promotion by a score. A copy that ran when a step began has the data. One
-//! that the step started is empty, so it is promoted only if no other copy can be.
+//! The agent of a promotable clone sets a promotion score for each replica. A replica that ran when a simulation step
+//! began has the data. A replica that started during the step is empty, so it is promoted only if no other replica can
+//! be.
 //!
 //! Agents such as `ocf:pacemaker:ping` report on every node where they run that all is well there.
 
@@ -11,44 +12,48 @@ use hafen_model::{AgentRef, NodeId, NodeSelector, Resource, Rule, Spec};
 use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The promotion score of a copy that has the data.
+/// The promotion score of a replica that has the data.
 const IN_SYNC_SCORE: &str = "100";
-/// The promotion score of an empty copy, and of a node that may get one.
+/// The promotion score of a replica that has no data yet. Nodes without a replica get it too.
 pub(super) const EMPTY_REPLICA_SCORE: &str = "1";
 
-/// A copy of a promotable clone: its node, and the attribute with its promotion score.
+/// Identifies a replica of a promotable clone by its node and the name of its promotion score attribute.
 type ReplicaScoreKey = (NodeId, String);
 
-/// Which copies have the data during one step of a simulation.
+/// Which replicas have the data during one step of a simulation.
 #[derive(Debug, Clone)]
 pub(super) struct SimulatedReplicas {
-    /// The copies that ran when the step began. They keep their scores, which real agents may have set.
-    existing: BTreeSet<ReplicaScoreKey>,
-    /// The copies that the step started.
+    /// The replicas that ran when the step began. They keep their scores, which real agents may have set.
+    previously_running: BTreeSet<ReplicaScoreKey>,
+    /// The replicas that started during the current simulation step, and so have no data yet.
     newly_started: BTreeSet<ReplicaScoreKey>,
 }
 
 impl SimulatedReplicas {
     pub fn from_state(spec: &Spec, state: &State) -> Self {
-        Self { existing: running_replicas(spec, state), newly_started: BTreeSet::new() }
+        Self { previously_running: running_replicas(spec, state), newly_started: BTreeSet::new() }
     }
 
-    /// Begins a step. The copies that the last step started have the data by now.
+    /// Begins the next simulation step. Replicas that started during the previous step now count as having the data.
     pub fn begin_step(&mut self, spec: &Spec, state: &mut State) {
         let current = Self::from_state(spec, state);
-        for stopped in self.existing.union(&self.newly_started).filter(|replica| !current.existing.contains(*replica)) {
-            set_promotion_score(state, stopped, EMPTY_REPLICA_SCORE);
+        for stopped_replica in self
+            .previously_running
+            .union(&self.newly_started)
+            .filter(|replica| !current.previously_running.contains(*replica))
+        {
+            set_promotion_score(state, stopped_replica, EMPTY_REPLICA_SCORE);
         }
-        for replica in self.newly_started.intersection(&current.existing) {
+        for replica in self.newly_started.intersection(&current.previously_running) {
             set_promotion_score(state, replica, IN_SYNC_SCORE);
         }
         *self = current;
     }
 
-    /// Gives their score to the copies that were just started. Returns whether there are any.
+    /// Gives newly started replicas the promotion score of a replica without data. Returns whether there were any.
     pub fn score_new_replicas(&mut self, spec: &Spec, state: &mut State) -> bool {
         let previous_count = self.newly_started.len();
-        for replica in running_replicas(spec, state).difference(&self.existing) {
+        for replica in running_replicas(spec, state).difference(&self.previously_running) {
             if self.newly_started.insert(replica.clone()) {
                 set_promotion_score(state, replica, EMPTY_REPLICA_SCORE);
             }
@@ -57,7 +62,7 @@ impl SimulatedReplicas {
     }
 }
 
-/// Marks every running copy as having the data.
+/// Marks every running replica as having the data.
 pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
     for replica in running_replicas(spec, state) {
         set_promotion_score(state, &replica, IN_SYNC_SCORE);
@@ -65,11 +70,11 @@ pub(super) fn mark_all_in_sync(spec: &Spec, state: &mut State) {
     mark_replicas_in_sync(state);
 }
 
-/// Records that `promoteIf` has succeeded for all running copies.
+/// Records that `promoteIf` has succeeded for all running replicas.
 pub fn mark_replicas_in_sync(state: &mut State) {
-    let with_primary: Vec<_> =
+    let resources_with_primary: Vec<_> =
         state.primaries.keys().filter(|resource| state.serving_primary(resource).is_some()).cloned().collect();
-    for resource in with_primary {
+    for resource in resources_with_primary {
         let running_nodes = state.claims_of(&resource).map(|(key, _)| key.node.clone()).collect();
         state.primaries.entry(resource).or_default().in_sync = running_nodes;
     }
@@ -94,20 +99,21 @@ fn set_promotion_score(state: &mut State, (node, attribute): &ReplicaScoreKey, v
     }
 }
 
-/// The nodes and attributes that agents report on now.
+/// Simulates the node attributes that agents such as `ocf:pacemaker:ping` set on the nodes where they run.
 #[derive(Debug, Clone, Default)]
 pub(super) struct SimulatedAttributes {
-    reported: BTreeSet<(NodeId, String)>,
-    /// Values that a fault has set. They outlast a restart of the agent.
+    reported_keys: BTreeSet<(NodeId, String)>,
+    /// Attribute values that a simulated fault has set, by node and attribute name. They outlast a restart of the
+    /// agent.
     forced_values: BTreeMap<(NodeId, String), String>,
 }
 
 impl SimulatedAttributes {
     pub fn from_state(spec: &Spec, state: &State) -> Self {
-        Self { reported: reported_attributes(spec, state).into_keys().collect(), forced_values: BTreeMap::new() }
+        Self { reported_keys: reported_attributes(spec, state).into_keys().collect(), forced_values: BTreeMap::new() }
     }
 
-    /// Lets an attribute have this value from now on, whichever agent sets it.
+    /// Sets a node attribute to `value` for the rest of the simulation, even if an agent would report another value.
     pub fn force_value(&mut self, state: &mut State, node: &NodeId, name: &str, value: &str) {
         self.forced_values.insert((node.clone(), name.to_owned()), value.to_owned());
         if let Some(node) = state.nodes.get_mut(node) {
@@ -119,22 +125,23 @@ impl SimulatedAttributes {
     /// others keep their values, which real agents may have set. Returns whether anything changed.
     pub fn update(&mut self, spec: &Spec, state: &mut State) -> bool {
         let current = reported_attributes(spec, state);
-        let removed: Vec<&(NodeId, String)> = self.reported.iter().filter(|key| !current.contains_key(*key)).collect();
-        let added: Vec<_> = current.iter().filter(|(key, _)| !self.reported.contains(*key)).collect();
-        let has_changed = !removed.is_empty() || !added.is_empty();
-        for (node, attribute) in removed {
+        let removed_keys: Vec<&(NodeId, String)> =
+            self.reported_keys.iter().filter(|key| !current.contains_key(*key)).collect();
+        let added_attributes: Vec<_> = current.iter().filter(|(key, _)| !self.reported_keys.contains(*key)).collect();
+        let has_changed = !removed_keys.is_empty() || !added_attributes.is_empty();
+        for (node, attribute) in removed_keys {
             if let Some(node) = state.nodes.get_mut(node) {
                 node.attributes.remove(attribute);
             }
         }
-        for (key, value) in added {
+        for (key, value) in added_attributes {
             let value = self.forced_values.get(key).unwrap_or(value);
             let (node, attribute) = key;
             if let Some(node) = state.nodes.get_mut(node) {
                 node.attributes.insert(attribute.clone(), value.clone());
             }
         }
-        self.reported = current.into_keys().collect();
+        self.reported_keys = current.into_keys().collect();
         has_changed
     }
 }
@@ -150,10 +157,11 @@ fn reported_attributes(spec: &Spec, state: &State) -> BTreeMap<(NodeId, String),
     attributes
 }
 
-/// The attributes that rules ask for, and that no label, agent or fault sets: each with the first Location that asks.
+/// The node attributes that Location rules read, but that no label, agent or fault sets. Maps each attribute to the
+/// first Location that reads it.
 pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, String> {
-    let mut unset = BTreeMap::new();
-    let reported: BTreeSet<String> =
+    let mut location_by_unset_attribute = BTreeMap::new();
+    let reported_keys: BTreeSet<String> =
         spec.resources.values().filter_map(attribute_set_by).map(|(name, _)| name).collect();
 
     for (location, document) in &spec.locations {
@@ -165,16 +173,16 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
                 // The planner itself knows names such as `#uname`.
                 Rule::Label(comparison)
                     if !comparison.key.starts_with('#')
-                        && !reported.contains(&comparison.key)
+                        && !reported_keys.contains(&comparison.key)
                         && !is_set_on_any_node(spec, state, &comparison.key) =>
                 {
-                    unset.entry(comparison.key.clone()).or_insert_with(|| location.clone());
+                    location_by_unset_attribute.entry(comparison.key.clone()).or_insert_with(|| location.clone());
                 }
                 Rule::Label(_) | Rule::Between(..) | Rule::After(_) | Rule::Before(_) | Rule::Calendar(_) => {}
             }
         }
     }
-    unset
+    location_by_unset_attribute
 }
 
 /// Whether some node has a label or an attribute of this name.
@@ -222,7 +230,7 @@ mod tests {
     };
     use hafen_state::testing::TestCluster;
 
-    /// Five nodes with this many copies of `db`, one of them promoted.
+    /// Five nodes with this many replicas of `db`, one of them promoted.
     fn replicated_cluster(copies: u32) -> TestCluster {
         let mut w = TestCluster::new(&["n1", "n2", "n3", "n4", "n5"]);
         w.add_resources(&["db"]);

@@ -1,7 +1,7 @@
 //! Finds the reasons why resources do not run, and the lines of the manifests that say so.
 //!
 //! Input: a spec, a state, and the nodes that are reachable. Output: an [`UnplacedResource`] for each resource that is
-//! asked for. What all questions have in common is computed once.
+//! asked for. The work that is the same for all resources is done only once.
 
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
@@ -26,7 +26,7 @@ impl<'a> BlockerFinder<'a> {
         Self { spec, state, connectivity, obstacles: ObstacleFinder::new(spec, state), wait_reasons: OnceCell::new() }
     }
 
-    /// The resource with the reasons why it does not run in this state.
+    /// Collects the reasons why `resource` does not run, or is not promoted, in the finder's state.
     pub fn explain_unplaced(&self, resource: &ResourceId, shortfall: Shortfall) -> UnplacedResource {
         UnplacedResource { resource: resource.clone(), shortfall, blockers: self.blockers_of(resource, shortfall) }
     }
@@ -57,7 +57,7 @@ impl<'a> BlockerFinder<'a> {
     }
 }
 
-/// What the planner waits for, by resource. This is the reason if nothing forbids the remaining nodes.
+/// What each resource waits for, according to the planner. This is reported if no constraint bans the surviving nodes.
 fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reason> {
     let assignment = plan::assign(spec, state);
     let graph = plan::order_without_notices(spec, state);
@@ -125,7 +125,7 @@ fn add_promotion_blockers(
     }
 }
 
-/// Names what the planner waits for, and its line in the manifests.
+/// Converts the planner's reason for a wait into a blocker, with the manifest line that causes the wait.
 fn blocker_from_reason(spec: &Spec, resource: &ResourceId, reason: &Reason) -> PlacementBlocker {
     let origin = match reason {
         Reason::After { instance, .. } => origin_of_order(spec, instance, resource),
@@ -135,7 +135,7 @@ fn blocker_from_reason(spec: &Spec, resource: &ResourceId, reason: &Reason) -> P
     PlacementBlocker { node: None, reason: reason.to_string(), origin, hint: None }
 }
 
-/// The reason if nothing forbids the remaining nodes, but there are too few of them.
+/// The fallback blocker, for when no constraint bans the surviving nodes but there are too few of them.
 fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfall) -> PlacementBlocker {
     let (reason, origin) = match (shortfall, spec.clone_of(resource)) {
         (Shortfall::TooFewInstances(running, needed), Some((clone, _))) => (
@@ -154,8 +154,8 @@ fn too_few_nodes_blocker(spec: &Spec, resource: &ResourceId, shortfall: Shortfal
 fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) -> Option<&'a Origin> {
     for (name, order) in &spec.orders {
         let mut first_ends = std::iter::once(&order.first).chain(&order.alternatives);
-        if covers(spec, &order.then.resource, then)
-            && first_ends.any(|end| covers(spec, &end.resource, &first.resource))
+        if is_or_contains(spec, &order.then.resource, then)
+            && first_ends.any(|end| is_or_contains(spec, &end.resource, &first.resource))
         {
             // One Order document can become several orders, named NAME, NAME.2, NAME.3 and so on.
             let document = name.rsplit_once('.').map_or(name.as_str(), |(document, _)| document);
@@ -170,6 +170,6 @@ fn origin_of_order<'a>(spec: &'a Spec, first: &InstanceId, then: &ResourceId) ->
 }
 
 /// Whether `name` is this resource, or a group or clone that contains it.
-fn covers(spec: &Spec, name: &ResourceId, resource: &ResourceId) -> bool {
+fn is_or_contains(spec: &Spec, name: &ResourceId, resource: &ResourceId) -> bool {
     name == resource || spec.primitives_of(name).contains(&resource)
 }

@@ -13,7 +13,7 @@ use hafen_model::{DeviceId, FencingDevice, NodeDefinition, NodeId, NodeRole, Spe
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The failed parts.
+/// The nodes, fencing devices and network links that have failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct FailedComponents {
     pub nodes: BTreeSet<NodeId>,
@@ -26,9 +26,9 @@ pub struct FailedComponents {
 pub enum FenceProof {
     /// By a fencing device.
     Device,
-    /// By time alone, because its watchdog resets it.
+    /// By waiting until the node's watchdog has reset it.
     Watchdog,
-    /// Not at all.
+    /// The node cannot be proven off.
     Impossible(UnfenceableReason),
 }
 
@@ -61,12 +61,12 @@ impl fmt::Display for UnfenceableReason {
     }
 }
 
-/// The situation after some parts have failed.
+/// Which nodes are reachable, and whether they have a quorum, after some nodes, devices or links have failed.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Connectivity {
     /// More than half of the voters hear each other.
     pub has_quorum: bool,
-    /// The number of these voters, and the number of all voters.
+    /// The number of voters in the largest partition, and the number of all voters.
     pub votes: (usize, usize),
     /// The nodes without power.
     pub powered_off: BTreeSet<NodeId>,
@@ -83,7 +83,7 @@ impl Connectivity {
     }
 }
 
-/// Works out the situation after these parts have failed.
+/// Works out which nodes are reachable, and whether they have a quorum, after the `failed` components are lost.
 pub fn connectivity_after(spec: &Spec, failed: &FailedComponents) -> Connectivity {
     let voter_count = cluster_nodes(spec).filter(|(_, node)| node.role.votes()).count();
     let majority = largest_partition(spec, failed);
@@ -114,7 +114,7 @@ pub(super) fn cluster_nodes(spec: &Spec) -> impl Iterator<Item = (&NodeId, &Node
     spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote)
 }
 
-/// The nodes that one voter hears.
+/// A network partition: the nodes that one voter can reach, and how many votes they have.
 #[derive(Default)]
 struct Partition<'a> {
     votes: usize,
@@ -124,7 +124,7 @@ struct Partition<'a> {
 /// The partition with the most votes and, of several such, the most nodes.
 fn largest_partition<'a>(spec: &'a Spec, failed: &FailedComponents) -> Partition<'a> {
     let powered_on = cluster_nodes(spec).filter(|(name, _)| !failed.nodes.contains(*name));
-    let mut largest = Partition::default();
+    let mut largest_so_far = Partition::default();
     for (leader, _) in powered_on.clone().filter(|(_, node)| node.role.votes()) {
         let mut partition = Partition::default();
         for (name, node) in powered_on.clone() {
@@ -133,11 +133,11 @@ fn largest_partition<'a>(spec: &'a Spec, failed: &FailedComponents) -> Partition
                 partition.votes += usize::from(node.role.votes());
             }
         }
-        if (partition.votes, partition.nodes.len()) > (largest.votes, largest.nodes.len()) {
-            largest = partition;
+        if (partition.votes, partition.nodes.len()) > (largest_so_far.votes, largest_so_far.nodes.len()) {
+            largest_so_far = partition;
         }
     }
-    largest
+    largest_so_far
 }
 
 fn share_working_link(spec: &Spec, failed: &FailedComponents, a: &NodeId, b: &NodeId) -> bool {
@@ -149,22 +149,23 @@ fn link_count(spec: &Spec, node: &NodeId) -> usize {
     spec.nodes.get(node).map_or(0, |node| node.addresses.len())
 }
 
-/// The node's fencing levels that a cluster can run, and that work without these devices.
+/// The node's fencing levels that still work: hafen supports all their devices, and none of them is in
+/// `failed_devices`.
 pub(super) fn working_fence_levels(
     spec: &Spec,
     node: &NodeId,
     failed_devices: &BTreeSet<DeviceId>,
 ) -> Vec<Vec<DeviceId>> {
     let levels = spec.nodes.get(node).map(|node| node.fencing.as_slice()).unwrap_or_default();
-    let mut working = Vec::new();
+    let mut working_levels = Vec::new();
     for level in levels {
         let is_broken =
             level.iter().any(|device| failed_devices.contains(device) || is_unsupported_device(spec, device));
         if !level.is_empty() && !is_broken {
-            working.push(level.clone());
+            working_levels.push(level.clone());
         }
     }
-    working
+    working_levels
 }
 
 fn is_unsupported_device(spec: &Spec, device: &DeviceId) -> bool {
@@ -175,7 +176,8 @@ fn is_unsupported_device(spec: &Spec, device: &DeviceId) -> bool {
 pub(super) fn fence_proof(spec: &Spec, node: &NodeId, failed_devices: &BTreeSet<DeviceId>) -> FenceProof {
     let policy = &spec.cluster.fencing;
     if !policy.enabled {
-        // A running cluster takes the node to be off after `assumeOff`. That is no proof, so it does not count here.
+        // A running cluster assumes that the node is off once `assumeOff` has passed. That is no proof, so the
+        // simulation ignores it.
         return FenceProof::Impossible(UnfenceableReason::FencingDisabled);
     }
     let levels = working_fence_levels(spec, node, failed_devices);

@@ -6,18 +6,18 @@
 //! There are two reasons why losses are equal. First, a plan depends only on the lost nodes, and on which of them
 //! cannot be proven off. So the loss of a fencing device alone changes nothing, and the loss of a rack with one node
 //! equals the loss of that node. Second, some neighbouring nodes can replace each other: they have the same role,
-//! labels, capacity, constraints, attributes and running copies. For such a class only the number of lost nodes
+//! labels, capacity, constraints, attributes and running replicas. For such a class only the number of lost nodes
 //! matters. They must be neighbours in order of name, because the planner breaks ties by name: only then does it take
 //! the remaining nodes in the same order.
 //!
-//! A resource with a single copy runs on one node only. So a node that runs such a resource equals no other node.
+//! A resource with a single replica runs on one node only. So a node that runs such a resource equals no other node.
 
 use crate::connectivity::Connectivity;
 use hafen_model::{MonitorResult, NodeId, NodeRole, NodeSelector, ResourceId, Role, Spec};
 use hafen_state::State;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The effect of a loss.
+/// What a loss of components means for the plan. Losses with equal effects lead to the same plan.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum LossEffect {
     /// The number of lost nodes in each class of equivalent nodes. All lost nodes can be proven off.
@@ -26,7 +26,7 @@ pub(super) enum LossEffect {
     NamedNodes(BTreeSet<NodeId>, BTreeSet<NodeId>),
 }
 
-/// The number of each node's class. Nodes in the same class can replace each other.
+/// Maps each node to the id of its equivalence class. Nodes in the same class can replace each other.
 pub(super) struct EquivalentNodes(BTreeMap<NodeId, usize>);
 
 impl EquivalentNodes {
@@ -60,7 +60,8 @@ impl EquivalentNodes {
     }
 }
 
-/// Whether [`are_nodes_equivalent`] looks at everything in which nodes can differ.
+/// Whether [`are_nodes_equivalent`] is reliable for this cluster. It does not compare Location rules, remote nodes,
+/// overrides or fencing attempts, so the cluster must have none of them.
 fn are_nodes_comparable(spec: &Spec, state: &State) -> bool {
     let has_rules = spec.locations.values().any(|location| matches!(location.nodes, NodeSelector::Rule(_)));
     let has_remote_nodes = spec.nodes.values().any(|node| node.role == NodeRole::Remote);
@@ -90,11 +91,13 @@ fn are_nodes_equivalent(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> b
         && run_same_instances(spec, state, a, b)
 }
 
-/// Whether both nodes run copies of the same clones in the same roles, and nothing else.
+/// Whether both nodes run replicas of the same clones in the same roles, and nothing else.
 fn run_same_instances(spec: &Spec, state: &State, a: &NodeId, b: &NodeId) -> bool {
-    let on_a = instance_counts_on(state, a);
-    on_a == instance_counts_on(state, b)
-        && on_a.keys().all(|(resource, _)| spec.clone_of(resource).is_some_and(|(_, clone)| !clone.globally_unique))
+    let counts_on_a = instance_counts_on(state, a);
+    counts_on_a == instance_counts_on(state, b)
+        && counts_on_a
+            .keys()
+            .all(|(resource, _)| spec.clone_of(resource).is_some_and(|(_, clone)| !clone.globally_unique))
 }
 
 fn instance_counts_on<'a>(state: &'a State, node: &NodeId) -> BTreeMap<(&'a ResourceId, Role), usize> {

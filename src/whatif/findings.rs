@@ -12,10 +12,12 @@ use hafen_manifest::{Loaded, Waived};
 use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};
 use std::collections::BTreeMap;
 
-/// The most losses to name in findings. One is enough to refuse the manifests, and `hafen simulate` lists all.
+/// The maximum number of losses that findings name. One is enough to refuse the manifests, and `hafen simulate` lists
+/// all.
 const MAX_LOSSES_LISTED: usize = 10;
 
-/// Adds the promises that do not hold to the findings of loaded manifests. If there are any, the spec is dropped.
+/// Checks `survive` and `maxOutage`, and adds a finding to `loaded` for each violation. If there is an error,
+/// `loaded.spec` becomes None.
 pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
     let Some(spec) = &loaded.spec else { return };
     let mut diagnostics = check_max_outages(spec);
@@ -28,7 +30,8 @@ pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
     loaded.diagnostics.extend(diagnostics);
 }
 
-/// The promises in a spec that do not hold, without regard to waivers. Without promises there is no work to do.
+/// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. A spec that sets
+/// neither field is checked at no cost.
 pub fn broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
@@ -58,8 +61,8 @@ fn check_survival(
     for loss in &mut report.harmful_losses {
         for unplaced in loss.unplaced.extract_if(.., |unplaced| waivers.contains_key(&unplaced.resource)) {
             let Some(reason) = unused_waivers.remove(&unplaced.resource) else { continue };
-            let condition = format!(" without {}", describe_loss(&loss.lost_components));
-            waived.push(Waived { diagnostic: unplaced_finding(spec, &unplaced, &condition), reason });
+            let loss_suffix = format!(" without {}", describe_loss(&loss.lost_components));
+            waived.push(Waived { diagnostic: unplaced_finding(spec, &unplaced, &loss_suffix), reason });
         }
     }
     report.harmful_losses.retain(|loss| !loss.unplaced.is_empty());
@@ -74,21 +77,21 @@ fn check_survival(
             1 => " (and one other loss)".to_owned(),
             count => format!(" (and {count} other losses)"),
         };
-        let condition = format!(" without {}{others_suffix}", describe_loss(&loss.lost_components));
-        diagnostics.extend(loss.unplaced.iter().map(|unplaced| unplaced_finding(spec, unplaced, &condition)));
+        let loss_suffix = format!(" without {}{others_suffix}", describe_loss(&loss.lost_components));
+        diagnostics.extend(loss.unplaced.iter().map(|unplaced| unplaced_finding(spec, unplaced, &loss_suffix)));
     }
     diagnostics
 }
 
 fn quorum_finding(spec: &Spec, losses: &[Vec<ClusterComponent>]) -> Diagnostic {
-    let listed: Vec<String> = losses.iter().take(MAX_LOSSES_LISTED).map(|loss| describe_loss(loss)).collect();
-    let hidden_count = losses.len() - listed.len();
+    let listed_losses: Vec<String> = losses.iter().take(MAX_LOSSES_LISTED).map(|loss| describe_loss(loss)).collect();
+    let hidden_count = losses.len() - listed_losses.len();
     let more_suffix = if hidden_count > 0 { format!(", and {hidden_count} more") } else { String::new() };
     let max_losses = spec.cluster.survive;
-    let listed = listed.join(", or ");
+    let listed_losses = listed_losses.join(", or ");
     cluster_finding(
         spec,
-        format!("`survive: {max_losses}` does not hold: there is no quorum without {listed}{more_suffix}"),
+        format!("`survive: {max_losses}` does not hold: there is no quorum without {listed_losses}{more_suffix}"),
     )
 }
 
@@ -98,12 +101,13 @@ fn cluster_finding(spec: &Spec, message: String) -> Diagnostic {
     new_diagnostic(Code::DoesNotSurvive, spec.origin(Kind::Cluster, name), name, message, survive_help(spec))
 }
 
-/// A finding about `survive` that points to a resource. `condition` says when it is unplaced.
-fn unplaced_finding(spec: &Spec, unplaced: &UnplacedResource, condition: &str) -> Diagnostic {
+/// A finding that a resource violates `survive`. `loss_suffix` is the part of the message that names the loss, such as
+/// " without node n1".
+fn unplaced_finding(spec: &Spec, unplaced: &UnplacedResource, loss_suffix: &str) -> Diagnostic {
     let name = unplaced.resource.as_str();
     let max_losses = spec.cluster.survive;
     let message =
-        format!("`survive: {max_losses}` does not hold: {name} has no home{condition}{}", unplaced.blockers_text());
+        format!("`survive: {max_losses}` does not hold: {name} has no home{loss_suffix}{}", unplaced.blockers_text());
     let origin = spec.origin(Kind::Resource, name).or_else(|| spec.origin(Kind::Cluster, &spec.cluster.name));
     new_diagnostic(Code::DoesNotSurvive, origin, name, message, survive_help(spec))
 }
@@ -112,7 +116,7 @@ fn survive_help(spec: &Spec) -> String {
     format!("`hafen simulate --survive {}` shows every loss; or promise less: `survive`", spec.cluster.survive)
 }
 
-/// The lost parts as text: `node n1 and device pdu-n2`.
+/// The lost components as text, such as `node n1 and device pdu-n2`.
 fn describe_loss(lost_components: &[ClusterComponent]) -> String {
     lost_components.iter().map(ToString::to_string).collect::<Vec<_>>().join(" and ")
 }

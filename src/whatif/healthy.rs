@@ -12,7 +12,8 @@ use hafen_plan::DryRun;
 use hafen_state::{Membership, NodeDocument, NodeState, State};
 use std::sync::Arc;
 
-/// How often agents may change their reports. The limit ends a rule that stops the agent whose report it reads.
+/// The maximum number of rounds in which simulated agents update their node attributes. It ends an endless loop, in
+/// which a Location rule stops the very agent whose attribute the rule reads.
 const MAX_ATTRIBUTE_ROUNDS: usize = 10;
 
 /// The state of a healthy cluster, with everything placed and started.
@@ -49,7 +50,8 @@ pub(super) fn run_to_completion(spec: &Spec, state: State) -> State {
     dry_run.state
 }
 
-/// The node attributes that allow a copy to be promoted on any node, for the time before the first copy runs.
+/// The initial promotion score attributes for every node, as name and value. They allow a promotion on any node before
+/// the first replica runs.
 fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
     let promotable = spec.clones.iter().filter(|(_, clone)| clone.promotable.is_some());
     let mut names = Vec::new();
@@ -68,7 +70,7 @@ fn promotion_scores(spec: &Spec) -> Vec<(String, String)> {
     names.into_iter().map(|name| (name, EMPTY_REPLICA_SCORE.to_owned())).collect()
 }
 
-/// An online member in its first boot, with no other information.
+/// The state of an online node in its first boot. All other fields have their defaults.
 fn online_node_state(name: &NodeId) -> NodeState {
     let incarnation = Incarnation { boot: BootId::new(format!("boot-1-of-{name}")), counter: 1 };
     NodeState {

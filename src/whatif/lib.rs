@@ -13,8 +13,8 @@
 //! are the reason.
 //!
 //! Deliberately absent: everything that a plan cannot know. Agents and devices succeed unless a fault says otherwise.
-//! Every copy of a promotable clone may be promoted, those with the data first. Networks carry only the traffic between
-//! nodes, so the loss of a link takes away no fencing device and no service.
+//! Every replica of a promotable clone may be promoted, those with the data first. Networks carry only the traffic
+//! between nodes, so the loss of a link takes away no fencing device and no service.
 
 mod agents;
 mod blockers;

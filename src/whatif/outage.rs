@@ -1,8 +1,8 @@
 //! Works out how long each service can be down at most, after it fails or after its node is lost.
 //!
-//! Input: a spec. Output: for every resource two sums with all their addends. They assume the worst case: every
-//! operation needs its full time-out, every fencing level except the last fails, and everything that the resource needs
-//! must be started first.
+//! Input: a spec. Output: for every resource two upper bounds, each as a sum of durations. They assume the worst case:
+//! every operation needs its full time-out, every fencing level except the last fails, and everything that the resource
+//! needs must be started first.
 //!
 //! - The node is lost: `suspectAfter` + fencing + the longest chain of starts that ends with the resource.
 //! - The resource fails, or another one that it needs: interval and time-out of the monitor + the longest chain of
@@ -11,8 +11,8 @@
 //!
 //! This is an upper limit, not a forecast. `hafen plan` gives forecasts from measured times. The limit holds only if
 //! another node can run the resource; `survey` checks that. A resource that no node can run is down without end. Clones
-//! that are not promotable have no sum, because the service is not down while another copy runs. A promotable clone has
-//! the sum for its promotion.
+//! that are not promotable have no sum, because the service is not down while another replica runs. A promotable clone
+//! has the sum for its promotion.
 
 use crate::connectivity::{FailedComponents, FenceProof, connectivity_after, fence_proof, working_fence_levels};
 use crate::healthy::healthy_state;
@@ -29,12 +29,12 @@ pub struct WorstCaseOutage {
     pub resource: ResourceId,
     pub after_node_loss: OutageBound,
     pub after_failure: OutageBound,
-    /// Whether no node can run it, even if nothing is lost.
+    /// Whether no node can run the resource, even in a healthy cluster.
     pub is_unplaced: bool,
 }
 
 impl WorstCaseOutage {
-    /// The longer of the two times.
+    /// The longer of the two outages: after a node loss, or after a failure of the resource.
     pub fn longest(&self) -> &OutageBound {
         match (&self.after_node_loss, &self.after_failure) {
             (OutageBound::Unbounded(_), _) => &self.after_node_loss,
@@ -57,7 +57,7 @@ pub enum OutageBound {
     Unbounded(String),
 }
 
-/// Times that follow each other, each with its description.
+/// A sum of consecutive durations, each with a description such as "start of db".
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct DurationSum(pub Vec<(Duration, String)>);
 
@@ -69,9 +69,9 @@ impl DurationSum {
 
 impl fmt::Display for DurationSum {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let addends: Vec<String> =
+        let durations: Vec<String> =
             self.0.iter().map(|(time, description)| format!("{} {description}", duration::format(*time))).collect();
-        write!(f, "{} = {}", addends.join(" + "), duration::format(self.total()))
+        write!(f, "{} = {}", durations.join(" + "), duration::format(self.total()))
     }
 }
 
@@ -84,7 +84,8 @@ impl fmt::Display for OutageBound {
     }
 }
 
-/// The longest times for every resource that can be down as a whole, in order of name.
+/// The worst-case outage of each resource, in order of name. Clones that are not promotable are left out if they can
+/// run, because their other replicas keep the service up.
 pub fn worst_case_outages(spec: &Spec) -> Vec<WorstCaseOutage> {
     let chains = DependencyChains::new(spec);
     let fencing = fencing_bound(spec);
@@ -126,7 +127,7 @@ fn node_loss_bound(
     };
     let mut sum = DurationSum(vec![(spec.cluster.detection.suspect_after, "suspectAfter".into())]);
     sum.0.extend(fencing);
-    sum.0.extend(chains.start_addends(resource, OutageCause::NodeLost));
+    sum.0.extend(chains.start_chain_durations(resource, OutageCause::NodeLost));
     OutageBound::Bounded(sum)
 }
 
@@ -145,7 +146,7 @@ fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource:
         (interval, format!("until the {depth} of {failed_resource}")),
         (timeout, "its time-out".to_owned()),
     ]);
-    sum.0.extend(chains.stop_addends(failed_resource));
+    sum.0.extend(chains.stop_chain_durations(failed_resource));
     let may_fence = chains.stop_chains.get(failed_resource).is_some_and(|stop_chain| stop_chain.may_fence);
     match fencing {
         OutageBound::Bounded(fencing) if may_fence => sum.0.extend(fencing.0.iter().cloned()),
@@ -154,14 +155,14 @@ fn failure_bound(chains: &DependencyChains<'_>, fencing: &OutageBound, resource:
         }
         OutageBound::Bounded(_) | OutageBound::Unbounded(_) => {}
     }
-    sum.0.extend(chains.start_addends(resource, OutageCause::ResourceFails));
+    sum.0.extend(chains.start_chain_durations(resource, OutageCause::ResourceFails));
     OutageBound::Bounded(sum)
 }
 
 /// The time until the slowest node is proven off.
 fn fencing_bound(spec: &Spec) -> OutageBound {
     let no_failed_devices = BTreeSet::new();
-    let mut slowest = DurationSum::default();
+    let mut slowest_fencing = DurationSum::default();
     for node in spec.resource_nodes() {
         let sum = match fence_proof(spec, node, &no_failed_devices) {
             FenceProof::Impossible(reason) => {
@@ -170,11 +171,11 @@ fn fencing_bound(spec: &Spec) -> OutageBound {
             FenceProof::Watchdog => DurationSum(vec![(spec.cluster.watchdog.lease_ttl, format!("leaseTtl of {node}"))]),
             FenceProof::Device => fence_attempt_durations(spec, node),
         };
-        if sum.total() > slowest.total() {
-            slowest = sum;
+        if sum.total() > slowest_fencing.total() {
+            slowest_fencing = sum;
         }
     }
-    OutageBound::Bounded(slowest)
+    OutageBound::Bounded(slowest_fencing)
 }
 
 fn fence_attempt_durations(spec: &Spec, node: &NodeId) -> DurationSum {
@@ -186,7 +187,7 @@ fn fence_attempt_durations(spec: &Spec, node: &NodeId) -> DurationSum {
     DurationSum((1..=level_count).map(|level| (timeout, format!("fencing of {node}, level {level}"))).collect())
 }
 
-/// The timeout of an operation. One that is not configured has the timeout of the start.
+/// The timeout of an operation. An operation that is not configured uses the timeout of the start operation.
 fn operation_timeout(spec: &Spec, resource: &ResourceId, operation: OpName) -> Duration {
     let Some(document) = spec.resources.get(resource) else { return Duration::ZERO };
     let configured = document.operations.get(&operation).or_else(|| document.operations.get(&OpName::Start));
@@ -199,26 +200,26 @@ enum OutageCause {
     ResourceFails,
 }
 
-/// The order in which resources must start, with the longest chain to each. Every resource is looked at once: its chain
-/// is its own time and the longest chain before it.
+/// The dependency graph of the resources, with the longest chains of starts and stops that end with each resource. The
+/// chains are computed in one pass in topological order.
 struct DependencyChains<'a> {
     spec: &'a Spec,
     /// The resources that must start before each resource.
-    needs: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
-    needed_by: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
+    requirements_by_resource: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
+    dependants_by_resource: BTreeMap<&'a ResourceId, Vec<&'a ResourceId>>,
     /// All resources, each after those that it needs. Resources in a cycle are missing.
-    sorted: Vec<&'a ResourceId>,
+    topological_order: Vec<&'a ResourceId>,
     clones: BTreeMap<&'a ResourceId, &'a CloneSpec>,
-    starts_after_node_loss: Chains<'a>,
-    starts_after_failure: Chains<'a>,
-    stop_chains: Chains<'a>,
+    starts_after_node_loss: ChainsByResource<'a>,
+    starts_after_failure: ChainsByResource<'a>,
+    stop_chains: ChainsByResource<'a>,
     slowest_failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>>,
 }
 
 /// For each resource, the longest chain of operations that ends with it.
-type Chains<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
+type ChainsByResource<'a> = BTreeMap<&'a ResourceId, ChainEnd<'a>>;
 
-/// The end of a longest chain.
+/// The last element of a longest chain of operations, with the chain's total duration and the previous resource in it.
 #[derive(Clone, Copy, Default)]
 struct ChainEnd<'a> {
     total: Duration,
@@ -227,7 +228,8 @@ struct ChainEnd<'a> {
     may_fence: bool,
 }
 
-/// The failure, of a resource or of one that it needs, that takes longest.
+/// The failure that takes longest to detect and stop, among the failures of a resource and of the resources that it
+/// requires.
 #[derive(Clone, Copy)]
 enum SlowestFailure<'a> {
     Unmonitored(&'a ResourceId),
@@ -235,7 +237,7 @@ enum SlowestFailure<'a> {
 }
 
 impl<'a> SlowestFailure<'a> {
-    fn or_worse(self, other: Self) -> Self {
+    fn worse_of(self, other: Self) -> Self {
         match (self, other) {
             (Self::Unmonitored(a), Self::Unmonitored(b)) => Self::Unmonitored(a.min(b)),
             (Self::Unmonitored(_), Self::Monitored { .. }) => self,
@@ -276,19 +278,20 @@ impl fmt::Display for MonitorDepth {
     }
 }
 
-/// How many resources at the end of a chain are named. Those before them become one addend.
+/// How many resources at the end of a chain are listed by name. The durations of earlier resources are shown as one
+/// sum.
 const MAX_NAMED_RESOURCES: usize = 12;
 
 impl<'a> DependencyChains<'a> {
     fn new(spec: &'a Spec) -> Self {
         let mut chains = Self {
             spec,
-            needs: BTreeMap::new(),
-            needed_by: BTreeMap::new(),
-            sorted: Vec::new(),
+            requirements_by_resource: BTreeMap::new(),
+            dependants_by_resource: BTreeMap::new(),
+            topological_order: Vec::new(),
             clones: spec.clones_by_resource(),
-            starts_after_node_loss: Chains::new(),
-            starts_after_failure: Chains::new(),
+            starts_after_node_loss: ChainsByResource::new(),
+            starts_after_failure: ChainsByResource::new(),
             stop_chains: BTreeMap::new(),
             slowest_failures: BTreeMap::new(),
         };
@@ -318,43 +321,47 @@ impl<'a> DependencyChains<'a> {
     }
 
     fn add_dependency(&mut self, first: &'a ResourceId, then: &'a ResourceId) {
-        self.needs.entry(then).or_default().push(first);
-        self.needed_by.entry(first).or_default().push(then);
+        self.requirements_by_resource.entry(then).or_default().push(first);
+        self.dependants_by_resource.entry(first).or_default().push(then);
     }
 
     fn sort_topologically(&mut self) {
-        let mut unmet_counts: BTreeMap<&ResourceId, usize> =
-            self.spec.resources.keys().map(|name| (name, self.needs.get(name).map_or(0, Vec::len))).collect();
-        let mut ready: Vec<&'a ResourceId> =
-            self.spec.resources.keys().filter(|name| !self.needs.contains_key(*name)).collect();
-        while let Some(name) = ready.pop() {
-            self.sorted.push(name);
-            for dependant in self.needed_by.get(name).into_iter().flatten() {
-                if let Some(remaining) = unmet_counts.get_mut(*dependant) {
+        let mut unsorted_requirement_counts: BTreeMap<&ResourceId, usize> = self
+            .spec
+            .resources
+            .keys()
+            .map(|name| (name, self.requirements_by_resource.get(name).map_or(0, Vec::len)))
+            .collect();
+        let mut ready_resources: Vec<&'a ResourceId> =
+            self.spec.resources.keys().filter(|name| !self.requirements_by_resource.contains_key(*name)).collect();
+        while let Some(name) = ready_resources.pop() {
+            self.topological_order.push(name);
+            for dependant in self.dependants_by_resource.get(name).into_iter().flatten() {
+                if let Some(remaining) = unsorted_requirement_counts.get_mut(*dependant) {
                     *remaining -= 1;
                     if *remaining == 0 {
-                        ready.push(dependant);
+                        ready_resources.push(dependant);
                     }
                 }
             }
         }
     }
 
-    fn find_start_chains(&self, cause: OutageCause) -> Chains<'a> {
-        let mut chains = Chains::new();
-        for &name in &self.sorted {
-            let mut chain = extend_longest(&chains, self.needs.get(name));
-            chain.total += self.own_start_addends(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
+    fn find_start_chains(&self, cause: OutageCause) -> ChainsByResource<'a> {
+        let mut chains = ChainsByResource::new();
+        for &name in &self.topological_order {
+            let mut chain = extend_longest_chain(&chains, self.requirements_by_resource.get(name));
+            chain.total += self.own_start_durations(name, cause).iter().map(|(time, _)| *time).sum::<Duration>();
             chains.insert(name, chain);
         }
         chains
     }
 
-    fn find_stop_chains(&self) -> Chains<'a> {
-        let mut chains = Chains::new();
-        for &name in self.sorted.iter().rev() {
+    fn find_stop_chains(&self) -> ChainsByResource<'a> {
+        let mut chains = ChainsByResource::new();
+        for &name in self.topological_order.iter().rev() {
             let stop = self.spec.resources.get(name).and_then(|document| document.operations.get(&OpName::Stop));
-            let mut chain = extend_longest(&chains, self.needed_by.get(name));
+            let mut chain = extend_longest_chain(&chains, self.dependants_by_resource.get(name));
             chain.total += operation_timeout(self.spec, name, OpName::Stop);
             chain.may_fence |= stop.is_some_and(|stop| stop.on_fail == OnFail::Fence);
             chains.insert(name, chain);
@@ -364,7 +371,7 @@ impl<'a> DependencyChains<'a> {
 
     fn find_slowest_failures(&self) -> BTreeMap<&'a ResourceId, SlowestFailure<'a>> {
         let mut failures: BTreeMap<&'a ResourceId, SlowestFailure<'a>> = BTreeMap::new();
-        for name in &self.sorted {
+        for name in &self.topological_order {
             let stop_chain = self.stop_chains.get(name).copied().unwrap_or_default();
             let own_failure = match self.slowest_monitor(name) {
                 None => SlowestFailure::Unmonitored(name),
@@ -374,20 +381,24 @@ impl<'a> DependencyChains<'a> {
                     failed_resource: name,
                 },
             };
-            let required_failures =
-                self.needs.get(name).into_iter().flatten().filter_map(|name| failures.get(name).copied());
-            let worst = required_failures.fold(own_failure, SlowestFailure::or_worse);
-            failures.insert(name, worst);
+            let required_failures = self
+                .requirements_by_resource
+                .get(name)
+                .into_iter()
+                .flatten()
+                .filter_map(|name| failures.get(name).copied());
+            let worst_failure = required_failures.fold(own_failure, SlowestFailure::worse_of);
+            failures.insert(name, worst_failure);
         }
         failures
     }
 
-    /// None: nothing watches the resource.
+    /// The monitor of a resource with the largest interval plus timeout. None: the resource has no monitor.
     fn slowest_monitor(&self, name: &ResourceId) -> Option<SlowestMonitor> {
         let document = self.spec.resources.get(name)?;
-        let regular =
+        let regular_monitors =
             [OpName::Monitor, OpName::MonitorPromoted].into_iter().filter_map(|op| document.operations.get(&op));
-        let regular = regular.map(|op| SlowestMonitor {
+        let regular_monitors = regular_monitors.map(|op| SlowestMonitor {
             interval: op.interval,
             timeout: op.timeout,
             depth: MonitorDepth::Regular,
@@ -395,61 +406,65 @@ impl<'a> DependencyChains<'a> {
         let deep = self.spec.depths.get(name).and_then(|depths| depths.deep);
         let deep =
             deep.map(|op| SlowestMonitor { interval: op.interval, timeout: op.timeout, depth: MonitorDepth::Deep });
-        regular.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
+        regular_monitors.chain(deep).filter(|op| !op.interval.is_zero()).max_by_key(|op| op.interval + op.timeout)
     }
 
     /// The longest chain of starts that ends with this resource.
-    fn start_addends(&self, resource: &'a ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
+    fn start_chain_durations(&self, resource: &'a ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
         let chains = match cause {
             OutageCause::NodeLost => &self.starts_after_node_loss,
             OutageCause::ResourceFails => &self.starts_after_failure,
         };
-        self.chain_addends(chains, resource, "starts", |name| self.own_start_addends(name, cause))
+        self.chain_durations(chains, resource, "starts", |name| self.own_start_durations(name, cause))
     }
 
     /// The longest chain of stops that ends with this resource. Resources that need it stop first.
-    fn stop_addends(&self, resource: &'a ResourceId) -> Vec<(Duration, String)> {
-        self.chain_addends(&self.stop_chains, resource, "stops", |name| {
+    fn stop_chain_durations(&self, resource: &'a ResourceId) -> Vec<(Duration, String)> {
+        self.chain_durations(&self.stop_chains, resource, "stops", |name| {
             vec![(operation_timeout(self.spec, name, OpName::Stop), format!("stop of {name}"))]
         })
     }
 
-    /// The addends of a chain: all of a short one, else the last ones and the sum of those before them.
-    fn chain_addends(
+    /// The durations in the chain that ends with `last`, each with its description. In a long chain, only the last
+    /// [`MAX_NAMED_RESOURCES`] resources are listed, and the earlier ones are summed up.
+    fn chain_durations(
         &self,
-        chain_ends: &Chains<'a>,
+        chain_ends: &ChainsByResource<'a>,
         last: &'a ResourceId,
         label: &str,
-        addends_of: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
+        durations_of: impl Fn(&ResourceId) -> Vec<(Duration, String)>,
     ) -> Vec<(Duration, String)> {
         let mut names = vec![last];
         while let Some(predecessor) = names.last().and_then(|name| chain_ends.get(*name)?.predecessor) {
             if names.len() == MAX_NAMED_RESOURCES {
                 let earlier_total = chain_ends.get(predecessor).map_or(Duration::ZERO, |chain_end| chain_end.total);
-                let named_addends = names.iter().rev().flat_map(|name| addends_of(name));
-                return std::iter::once((earlier_total, format!("the {label} before"))).chain(named_addends).collect();
+                let named_durations = names.iter().rev().flat_map(|name| durations_of(name));
+                return std::iter::once((earlier_total, format!("the {label} before")))
+                    .chain(named_durations)
+                    .collect();
             }
             names.push(predecessor);
         }
-        names.iter().rev().flat_map(|name| addends_of(name)).collect()
+        names.iter().rev().flat_map(|name| durations_of(name)).collect()
     }
 
-    fn own_start_addends(&self, name: &ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
+    fn own_start_durations(&self, name: &ResourceId, cause: OutageCause) -> Vec<(Duration, String)> {
         let clone = self.clones.get(name);
-        let mut addends = Vec::new();
-        // After the loss of a node, the copies on other nodes continue to run.
+        let mut durations = Vec::new();
+        // After the loss of a node, the replicas on other nodes continue to run.
         if clone.is_none() || cause == OutageCause::ResourceFails {
-            addends.push((operation_timeout(self.spec, name, OpName::Start), format!("start of {name}")));
+            durations.push((operation_timeout(self.spec, name, OpName::Start), format!("start of {name}")));
         }
         if clone.is_some_and(|clone| clone.promotable.is_some()) {
-            addends.push((operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}")));
+            durations.push((operation_timeout(self.spec, name, OpName::Promote), format!("promote of {name}")));
         }
-        addends
+        durations
     }
 }
 
-/// A chain that continues the longest one that ends with one of these resources. Its own time is still to be added.
-fn extend_longest<'a>(chains: &Chains<'a>, predecessors: Option<&Vec<&'a ResourceId>>) -> ChainEnd<'a> {
+/// Extends the longest of the chains that end with one of `predecessors`. The caller must still add the duration of the
+/// new element.
+fn extend_longest_chain<'a>(chains: &ChainsByResource<'a>, predecessors: Option<&Vec<&'a ResourceId>>) -> ChainEnd<'a> {
     let candidates = predecessors.into_iter().flatten().filter_map(|name| Some((*name, *chains.get(name)?)));
     match candidates.max_by_key(|(_, chain)| chain.total) {
         Some((name, chain)) => ChainEnd { predecessor: Some(name), ..chain },

@@ -16,7 +16,7 @@ pub struct ScenarioResult {
     /// The events of each step.
     pub events_by_step: Vec<Vec<SimulationEvent>>,
     pub result: SimulationResult,
-    /// The differences as text. Empty: the result is as expected.
+    /// How the result differs from the scenario's expectation, as text. Empty: the result is as expected.
     pub differences: Vec<String>,
 }
 

@@ -4,7 +4,7 @@
 //! final situation.
 //!
 //! Rounds stand for time: events with the same number happen at the same time. A node is proven off as soon as
-//! something waits for it. The proof by time alone (its watchdog) comes only when nothing else is left to do.
+//! something waits for it. A node's watchdog counts as elapsed only when nothing else is left to do.
 //!
 //! Invariants: every step ends. `State::apply` handles failures, as it does for real agents.
 //!
@@ -26,13 +26,14 @@ use hafen_state::{ClaimKey, Command, Entry, Membership, OpReport, Phase, State, 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// The most plans of one step, far more than are ever needed. The limit ends a failure that repeats forever.
+/// The maximum number of plans in one simulation step, far more than are normally needed. It ends a failure that
+/// repeats forever.
 const MAX_PLANS: usize = 2_000;
 /// How often an operation fails before it succeeds again. This is more than the usual failure thresholds, so that their
 /// effect is visible.
 const MAX_INJECTED_FAILURES: u32 = 10;
 
-/// One event.
+/// Something that happens during a simulation, and the round in which it happens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimulationEvent {
     /// The round in the current step. Round 0 contains the faults themselves. Events in the same round happen at the
@@ -44,7 +45,7 @@ pub struct SimulationEvent {
 /// What happens in a [`SimulationEvent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SimulationEventKind {
-    /// A fault or repair from outside.
+    /// A fault or repair that the scenario injects.
     Fault(ScenarioFault),
     /// A fault that had no effect, and the reason.
     FaultIgnored(ScenarioFault, IgnoreReason),
@@ -111,7 +112,7 @@ struct PendingFailure {
     fail_count: u32,
 }
 
-/// The final situation.
+/// The state of the cluster at the end of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SimulationResult {
     pub connectivity: Connectivity,
@@ -122,7 +123,8 @@ pub struct SimulationResult {
     pub never_placed: Vec<UnplacedResource>,
     /// The nodes that were proven off during the steps.
     pub fenced: BTreeSet<NodeId>,
-    /// Attributes that rules ask for and nothing sets, each with the Location of the first such rule.
+    /// The node attributes that Location rules read but nothing sets. Maps each attribute to the first Location that
+    /// reads it.
     pub unset_attributes: BTreeMap<String, String>,
 }
 
@@ -144,7 +146,8 @@ pub struct FaultSimulation {
 }
 
 impl FaultSimulation {
-    /// Begins with a state that belongs to these manifests. Nodes that are lost in this state stay lost.
+    /// Starts a simulation from `state`, which must belong to `spec`. Voters that are offline in `state` count as
+    /// failed.
     pub fn new(spec: &Spec, state: State) -> Self {
         let offline_voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && !state.is_online(name));
         let failed_components = FailedComponents {
@@ -181,7 +184,8 @@ impl FaultSimulation {
         hafen_plan::predict_with_outages(&self.effective_spec, &self.state).outages
     }
 
-    /// Returns the events so far, and the operations that are still to fail.
+    /// Applies `faults` to the simulated cluster. Returns the resulting events, and the operations that must fail once
+    /// they are planned.
     fn inject_faults(&mut self, faults: &[ScenarioFault]) -> (Vec<SimulationEvent>, Vec<PendingFailure>) {
         let mut events = Vec::new();
         let mut pending_failures: Vec<PendingFailure> = Vec::new();
@@ -279,7 +283,7 @@ impl FaultSimulation {
         node.incarnation = Incarnation { boot: BootId::new(format!("boot-{}-of-{name}", self.boot_count)), counter: 1 };
         node.membership = Membership::Online;
         node.suspicion = None;
-        // A reboot installs no missing agent, so these results still hold.
+        // A reboot installs no missing agent, so carry the "not installed" probe results over to the new boot.
         for (key, probe) in &mut self.state.probes {
             if &key.node == name && probe.reading == MonitorResult::NotInstalled {
                 probe.incarnation = node.incarnation.clone();
@@ -348,7 +352,8 @@ impl FaultSimulation {
         }
     }
 
-    /// A monitor fails at once. It does not have to wait for a step of the plan.
+    /// If `fault` is a failed monitor, reports the failure at once. Unlike other operations, a monitor is not a step of
+    /// the plan.
     fn inject_monitor_failure(&mut self, fault: &ScenarioFault, events: &mut Vec<SimulationEvent>) {
         let ScenarioFault::Fail(failure) = fault else { return };
         if failure.operation != OpName::Monitor {
@@ -371,7 +376,7 @@ impl FaultSimulation {
         }
     }
 
-    /// Plans and carries out until nothing is left to do, or until [`MAX_PLANS`] plans were made.
+    /// Repeats planning and simulating until nothing is left to do, or until [`MAX_PLANS`] plans were made.
     fn run_until_settled(&mut self, pending_failures: &mut [PendingFailure], events: &mut Vec<SimulationEvent>) {
         let spec = self.effective_spec.clone();
         let mut dry_run = DryRun::new(&spec, &self.state);
@@ -412,7 +417,7 @@ impl FaultSimulation {
                 });
                 needs_replan = true;
             }
-            // The rest of a plan is carried out only while all goes as planned.
+            // Run the later waves of this plan only until something happens that needs a new plan.
             while !needs_replan && let Some(wave) = waves.next() {
                 round += 1;
                 needs_replan = self.run_wave(&mut dry_run, wave, round, pending_failures, events);
@@ -463,7 +468,7 @@ impl FaultSimulation {
 fn is_still_unplaced(unplaced: &UnplacedResource, running: &RunningResources) -> bool {
     let runs_nowhere = running.nodes_of(&unplaced.resource).is_empty();
     match unplaced.shortfall {
-        // If no copy is left, the resource counts as newly unplaced.
+        // If no replica runs any more, the resource is reported as newly unplaced instead.
         Shortfall::NotPromoted => !runs_nowhere && !running.is_promoted(&unplaced.resource),
         Shortfall::NotRunning | Shortfall::TooFewInstances(..) => runs_nowhere,
     }

@@ -3,9 +3,9 @@
 //! Input: a state, or an assignment that will be carried out; and the resources that ran before. Output:
 //! [`RunningResources`], and an [`UnplacedResource`] for each resource that is unplaced now.
 //!
-//! A resource that is not cloned is *placed* if it runs. A clone is placed if at least one copy runs, or as many as its
-//! `enough` says. If a copy was promoted before, one must also be promoted now. Other missing copies do not count,
-//! because the service still works.
+//! A resource that is not cloned is *placed* if it runs. A clone is placed if at least one replica runs, or as many as
+//! its `enough` says. If a replica was promoted before, one must also be promoted now. Other missing replicas do not
+//! count, because the service still works.
 
 use crate::blockers::BlockerFinder;
 use crate::connectivity::Connectivity;
@@ -14,14 +14,14 @@ use hafen_plan::{self as plan, Assignment, Verdict};
 use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The most reasons to name in one line of text.
+/// The maximum number of reasons in one line of text.
 const MAX_BLOCKERS_SHOWN: usize = 3;
 
-/// The nodes on which resources run, with the role there. Each copy has one entry; the entries are in order of node.
+/// The nodes on which resources run, with the role there. Each replica has one entry; the entries are in order of node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct RunningResources(pub BTreeMap<ResourceId, Vec<(NodeId, Role)>>);
 
-/// A resource whose service is missing.
+/// A resource that does not provide its service: it does not run, has too few replicas, or is not promoted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnplacedResource {
     pub resource: ResourceId,
@@ -31,7 +31,8 @@ pub struct UnplacedResource {
 }
 
 impl UnplacedResource {
-    /// The first reasons as text, with their lines: `: REASON (LINE); REASON (LINE)`. Empty if there are none.
+    /// The first few blockers as text, each with its manifest line: `: REASON (LINE); REASON (LINE)`. Empty if there
+    /// are none.
     pub(super) fn blockers_text(&self) -> String {
         let mut blockers = Vec::new();
         for blocker in self.blockers.iter().take(MAX_BLOCKERS_SHOWN) {
@@ -44,25 +45,25 @@ impl UnplacedResource {
     }
 }
 
-/// The part of a resource that is missing.
+/// In which way a resource fails to provide its service.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Shortfall {
-    /// It runs on no node.
+    /// The resource runs on no node.
     NotRunning,
-    /// Not enough copies run. The numbers: running copies, needed copies.
+    /// Too few replicas run. Holds the number of running replicas, then the number that is needed.
     TooFewInstances(usize, usize),
-    /// It runs, but no copy is promoted.
+    /// The resource runs, but no replica is promoted.
     NotPromoted,
 }
 
 /// One reason why a resource does not run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PlacementBlocker {
-    /// None: the reason is not about a single node.
+    /// The node that the reason concerns. None: the reason is not about a single node.
     pub node: Option<NodeId>,
-    /// The reason as a full clause.
+    /// The reason as text for the operator, such as "n1 has no room for db".
     pub reason: String,
-    /// The line of the manifests that causes this.
+    /// The manifest line that causes the blocker.
     pub origin: Option<Origin>,
     pub hint: Option<String>,
 }
@@ -127,11 +128,11 @@ impl RunningResources {
         for (resource, previous_nodes) in previous.0.iter().filter(|(_, nodes)| !nodes.is_empty()) {
             let count = self.nodes_of(resource).len();
             let min_running = clones.get(resource).and_then(|clone| clone.min_running).unwrap_or(1);
-            let needed = previous_nodes.len().min(min_running as usize);
+            let needed_count = previous_nodes.len().min(min_running as usize);
             let shortfall = if count == 0 {
                 Shortfall::NotRunning
-            } else if count < needed {
-                Shortfall::TooFewInstances(count, needed)
+            } else if count < needed_count {
+                Shortfall::TooFewInstances(count, needed_count)
             } else if previous.is_promoted(resource) && !self.is_promoted(resource) {
                 Shortfall::NotPromoted
             } else {

@@ -27,11 +27,11 @@ pub struct DryRun<'a> {
     pub state: State,
     /// The steps done so far, in order. A fenced node appears as a `Fence` step.
     pub done: Vec<Step>,
-    /// When the steps happen. None: the caller does not need that.
+    /// The estimated times of the steps. None: the caller does not need times.
     pub(super) timeline: Option<Timeline>,
 }
 
-/// What can be done next.
+/// The result of one planning round of a dry run: the steps and fencings that can be done next.
 pub struct DryRunRound {
     /// The assignment changed.
     pub assignment_changed: bool,
@@ -45,7 +45,7 @@ pub struct DryRunRound {
 }
 
 impl<'a> DryRun<'a> {
-    /// Begins with a copy of the state, as it would be once the spec is the target.
+    /// Starts a dry run on a copy of `state`. The copy is changed as if `spec` had become the target.
     pub fn new(spec: &'a Spec, state: &State) -> Self {
         let clones = spec.clones_by_resource();
         let mut dry_run = Self { spec, clones, state: state.clone(), done: Vec::new(), timeline: None };
@@ -66,10 +66,10 @@ impl<'a> DryRun<'a> {
         self.run_waves(1)
     }
 
-    /// Assigns, then treats as done at most so many waves of the plan. Returns false if nothing was left to do.
+    /// Plans once, then treats up to `max_waves` waves of steps as done. Returns false if nothing was left to do.
     fn run_waves(&mut self, max_waves: usize) -> bool {
         let DryRunRound { assignment_changed, waves, fence_decisions, awaited_nodes: _, graph } = self.decide();
-        // A fencing changes what has to follow.
+        // Fencing a node changes the rest of the plan, so run only one wave and then plan again.
         let max_waves = if fence_decisions.is_empty() { max_waves } else { 1 };
         let mut steps: Vec<Step> = waves.into_iter().take(max_waves).flatten().collect();
         steps.extend(fence_decisions.iter().map(|decision| Step::fence(&decision.node)));
@@ -89,8 +89,8 @@ impl<'a> DryRun<'a> {
         has_acted || assignment_changed
     }
 
-    /// Plans and carries out until nothing is left to do. Returns false if it gave up after far more plans than are
-    /// ever needed.
+    /// Repeats planning and simulating until nothing is left to do. Returns false if it gave up at the limit of rounds,
+    /// which a normal plan never reaches.
     pub fn finish(&mut self) -> bool {
         let max_rounds = 100 + ROUNDS_PER_RESOURCE * (self.spec.resources.len() + self.state.claims.len());
         (0..max_rounds).any(|_| !self.run_waves(usize::MAX))
@@ -100,7 +100,7 @@ impl<'a> DryRun<'a> {
     pub fn decide(&mut self) -> DryRunRound {
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
-        // A prediction does not show the notices to other copies.
+        // A prediction does not show the notifications of clones.
         let graph = order_without_notices(self.spec, &self.state);
         let mut waves = graph.waves();
         // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.
@@ -116,7 +116,7 @@ impl<'a> DryRun<'a> {
         }
     }
 
-    /// Treats a step as done, whatever the plan says of it.
+    /// Changes the simulated state as if the step had succeeded. Does not check whether the step is ready.
     pub fn pretend(&mut self, step: &Step) {
         let key = step.key.clone();
         match &step.kind {
@@ -163,8 +163,9 @@ impl<'a> DryRun<'a> {
         let digest = definition.resource.identity_digest();
         self.state.definitions.insert(digest, Arc::new(definition));
         let assigned = self.state.assignment.get(&key.instance).map(|assignment| &assignment.to);
-        let facts = assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
-        let prerequisites = facts.map(|fact| fact.instance.clone()).collect();
+        let preconditions =
+            assigned.into_iter().flat_map(|assigned| assigned.after.iter().chain(&assigned.after_promote));
+        let prerequisites = preconditions.map(|precondition| precondition.instance.clone()).collect();
         let claim = Claim {
             incarnation: node.incarnation.clone(),
             epoch: Epoch(self.state.last_epoch.0 + 1),
@@ -212,7 +213,7 @@ impl<'a> DryRun<'a> {
         let epoch = Epoch(self.state.last_epoch.0 + 1);
         self.state.last_epoch = epoch;
 
-        // A migration that was already under way has both claims.
+        // If the migration was already under way, the target node already has its claim.
         self.state.claims.entry(target).or_insert(Claim {
             incarnation: node.incarnation.clone(),
             epoch,

@@ -17,17 +17,22 @@ pub fn predict_file_reports(spec: &Spec, state: &mut State) {
         if state.file_status(spec, &resource.into(), node).is_some() {
             continue;
         }
-        let differs = match previous_spec.files.of_resource(resource) {
-            Some(previous_set) => previous_set.sample_digest(node, role) != file_set.sample_digest(node, role),
+        let files_differ = match previous_spec.files.of_resource(resource) {
+            Some(previous_file_set) => {
+                previous_file_set.sample_digest(node, role) != file_set.sample_digest(node, role)
+            }
             None => file_set.files().next().is_some(),
         };
-        let status =
-            if differs && file_set.on_change != OnChange::Ignore { FileStatus::Outdated } else { FileStatus::Ready };
+        let status = if files_differ && file_set.on_change != OnChange::Ignore {
+            FileStatus::Outdated
+        } else {
+            FileStatus::Ready
+        };
         record_file_report(spec, state, &key, status);
     }
 }
 
-/// Records the report that follows a start or a reload.
+/// Records the file report that a node would send after it starts or reloads an instance.
 pub fn report_files_applied(spec: &Spec, state: &mut State, key: &ClaimKey) {
     if !state.file_reports.is_empty() && state.file_reports.contains_key(&FileSetId::from(&key.instance.resource)) {
         record_file_report(spec, state, key, FileStatus::Ready);

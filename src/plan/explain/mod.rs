@@ -1,8 +1,8 @@
 //! `explain`: every reason for where a resource is.
 //!
 //! Input: spec, state and a resource, group or clone. Output: an [`Explanation`]. It names, per node, every part of the
-//! score with the manifest line that causes it; per copy of a promotable clone, every part of its promotion score; and
-//! per instance, the chosen node and why.
+//! score with the manifest line that causes it; per replica of a promotable clone, every part of its promotion score;
+//! and per instance, the chosen node and why.
 //!
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 
@@ -37,19 +37,19 @@ pub struct Explanation {
     pub resource: ResourceId,
     pub origin: Option<Origin>,
     pub instances: Vec<InstanceExplanation>,
-    /// By node, in order of name.
+    /// The score of each node, with its parts.
     pub nodes: BTreeMap<NodeId, NodeExplanation>,
-    /// Only for promotable clones: the copies that have a node, and whether they are promoted.
+    /// Only for promotable clones: the replicas that have a node, and whether they are promoted.
     pub promotion: Vec<PromotionExplanation>,
 }
 
-/// Why a copy is promoted, or not.
+/// Why a replica is promoted, or not.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PromotionExplanation {
     pub instance: InstanceId,
     pub node: NodeId,
-    /// With a score below zero the copy is never promoted.
+    /// The replica's promotion score. Below zero, the replica is never promoted.
     pub score: Score,
     pub promoted: bool,
     pub contributions: Vec<ScoreContribution>,
@@ -60,7 +60,7 @@ pub struct PromotionExplanation {
 #[serde(rename_all = "camelCase")]
 pub struct InstanceExplanation {
     pub instance: InstanceId,
-    /// None: it runs nowhere.
+    /// The assigned node. None: the instance runs nowhere.
     pub node: Option<NodeId>,
     pub role: Option<Role>,
     pub reason: Option<Reason>,
@@ -83,12 +83,13 @@ pub struct ScoreContribution {
     pub score: Score,
     pub what: String,
     pub origin: Option<Origin>,
-    /// If other resources cause this part: the scores that they themselves give the node.
+    /// The details of a contribution that comes from colocated resources: the scores that those resources give the
+    /// node.
     pub because: Vec<ScoreContribution>,
 }
 
-/// Explains a resource. For a group or clone, the scores are those of its first primitive, which decide the place, and
-/// all instances are listed. None: the resource is unknown.
+/// Explains the placement of a resource, group or clone. For a group or clone, the scores are those of its first
+/// primitive, and all instances are listed. None: the name is unknown.
 pub fn explain(spec: &Spec, state: &State, resource: &ResourceId) -> Option<Explanation> {
     let ctx = PlanContext::new(spec, state);
     let first_member = ctx.first_member_of(resource)?;
@@ -138,8 +139,8 @@ fn to_contribution(spec: &Spec, resource: &ResourceId, score: Score, source: &Sc
     }
 }
 
-/// The scores that the dependants of a unit give a node: those of the colocation `name`, or the other members of its
-/// group.
+/// The scores that the resources colocated with `unit` give to `node`. With a `name`, these are the dependants of that
+/// colocation. Without one, they are the other members of the group.
 fn dependant_contributions(
     placer: &Placer<'_, '_>,
     unit: UnitIdx,
@@ -163,7 +164,7 @@ fn dependant_contributions(
     for dependant in dependants {
         let resource = ctx.resources[dependant].id;
         visit_score_parts(ctx, dependant, &mut |scored_node, score, source| {
-            // If the node may run nothing at all, the explained resource's own scores already say so.
+            // Skip the bans of unavailable nodes. The scores of the explained resource already list them.
             if scored_node == node && !matches!(source, ScoreSource::Unavailable(_)) {
                 let contribution = to_contribution(ctx.spec, resource, score, &source);
                 contributions
@@ -215,7 +216,8 @@ fn explain_instances(
     placements
         .map(|(id, assigned)| {
             let planned_verdict = assignment.verdicts.get(id).cloned().unwrap_or(Verdict::Keep);
-            // For an assigned instance the graph knows best what it waits for.
+            // For an assigned instance, prefer the verdict from the step graph, which knows what the instance waits
+            // for.
             let verdict = match (graph.verdicts().get(id), assigned) {
                 (Some(verdict), Some(_)) => verdict.clone(),
                 (Some(_) | None, _) => planned_verdict,
@@ -234,7 +236,7 @@ fn explain_instances(
 /// A part of a score in words. The text follows a node's name or stands alone.
 pub fn describe_source(source: &ScoreSource<'_>) -> String {
     match source {
-        ScoreSource::Unavailable(UnavailableReason::Unlisted) => "has no Node document".into(),
+        ScoreSource::Unavailable(UnavailableReason::NoNodeDocument) => "has no Node document".into(),
         ScoreSource::Unavailable(UnavailableReason::Witness) => "is a witness".into(),
         ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Suspect)) => "is not heard".into(),
         ScoreSource::Unavailable(UnavailableReason::NotOnline(NodeAvailability::Joining)) => "is joining".into(),
@@ -267,7 +269,7 @@ pub fn describe_source(source: &ScoreSource<'_>) -> String {
         }
         ScoreSource::DiskBusy(busy_disk) => busy_disk.to_string(),
         ScoreSource::DiskReplicaUnusable(disk, problem) => format!("its copy of {disk} {problem}"),
-        ScoreSource::HasData => "has the data".into(),
+        ScoreSource::BuiltinPromotionScore => "has the data".into(),
         ScoreSource::Capacity => "has no room".into(),
         ScoreSource::Primary(Some(name)) => format!("Colocation {name}"),
         ScoreSource::Primary(None) => "the member before it in its group".into(),
@@ -310,7 +312,7 @@ pub fn origin_of_source<'a>(spec: &'a Spec, resource: &ResourceId, source: &Scor
         | ScoreSource::Diverged
         | ScoreSource::DiskBusy(_)
         | ScoreSource::DiskReplicaUnusable(..)
-        | ScoreSource::HasData => spec.origin(Kind::Resource, resource.as_str()),
+        | ScoreSource::BuiltinPromotionScore => spec.origin(Kind::Resource, resource.as_str()),
         ScoreSource::Unavailable(_)
         | ScoreSource::Override(_)
         | ScoreSource::NotInstalled(_)

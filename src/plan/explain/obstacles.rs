@@ -23,9 +23,9 @@ use std::fmt;
 /// One reason why a node may not run a resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PlacementObstacle {
-    /// A complete clause. It names the node and the resource where they matter.
+    /// The reason as text for the operator, such as "n1 has no room for db".
     pub reason: String,
-    /// The manifest line that causes it.
+    /// The manifest line that causes the obstacle.
     pub origin: Option<Origin>,
     /// How to remove the obstacle.
     pub hint: ObstacleHint,
@@ -56,7 +56,7 @@ impl fmt::Display for ObstacleHint {
 pub enum ObstacleCause {
     /// The resource itself may not run there.
     Itself,
-    /// A resource that it is colocated or grouped with may not run there.
+    /// The node is banned for a colocated resource or for another member of the group.
     Colocated,
 }
 
@@ -65,11 +65,11 @@ pub fn obstacles_on_node(spec: &Spec, state: &State, resource: &ResourceId, node
     let ctx = PlanContext::new(spec, state);
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let members = ctx.members(resource);
-    let direct = direct_obstacles(&ctx, &members, Some(node_index));
-    add_indirect_obstacles(&ctx, &members, Some(node_index), direct).remove(&node_index).unwrap_or_default()
+    let obstacles_by_node = direct_obstacles(&ctx, &members, Some(node_index));
+    add_indirect_obstacles(&ctx, &members, Some(node_index), obstacles_by_node).remove(&node_index).unwrap_or_default()
 }
 
-/// Finds the obstacles of many resources in one situation.
+/// Finds the placement obstacles of many resources, and indexes the spec and the state only once.
 pub struct ObstacleFinder<'a>(PlanContext<'a>);
 
 impl<'a> ObstacleFinder<'a> {
@@ -90,21 +90,27 @@ impl<'a> ObstacleFinder<'a> {
     }
 }
 
-/// The obstacles of the members themselves, on one node or on all.
+/// The bans in the scores of `members` themselves, by node. With `only_node`, other nodes are skipped.
 fn direct_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
     only_node: Option<NodeIdx>,
 ) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
-    let mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
+    let mut obstacles_by_node: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     for &member in members {
         visit_score_parts(ctx, member, &mut |node, delta, source| {
             if only_node.is_none_or(|only_node| only_node == node) && delta.is_never() {
-                direct.entry(node).or_default().push(to_obstacle(ctx, member, node, &source, ObstacleCause::Itself));
+                obstacles_by_node.entry(node).or_default().push(to_obstacle(
+                    ctx,
+                    member,
+                    node,
+                    &source,
+                    ObstacleCause::Itself,
+                ));
             }
         });
     }
-    direct
+    obstacles_by_node
 }
 
 /// Adds missing capacity and, for nodes that have no other obstacle, the obstacles of colocated resources.
@@ -112,16 +118,16 @@ fn add_indirect_obstacles(
     ctx: &PlanContext<'_>,
     members: &[ResourceIdx],
     only_node: Option<NodeIdx>,
-    mut direct: BTreeMap<NodeIdx, Vec<PlacementObstacle>>,
+    mut obstacles_by_node: BTreeMap<NodeIdx, Vec<PlacementObstacle>>,
 ) -> BTreeMap<NodeIdx, Vec<PlacementObstacle>> {
-    let mut indirect: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
+    let mut colocated_obstacles: BTreeMap<NodeIdx, Vec<PlacementObstacle>> = BTreeMap::new();
     let orderings = order_edges(ctx);
     for &member in members {
         let placer = solve_placement(ctx, &orderings, Some(ctx.unit_of_resource[member]));
         for (node, delta, source) in placer.trace.iter().flat_map(|trace| &trace.node_parts) {
             if only_node.is_none_or(|only_node| only_node == *node) && delta.is_never() {
                 if matches!(source, ScoreSource::Capacity) {
-                    direct.entry(*node).or_default().push(to_obstacle(
+                    obstacles_by_node.entry(*node).or_default().push(to_obstacle(
                         ctx,
                         member,
                         *node,
@@ -129,7 +135,7 @@ fn add_indirect_obstacles(
                         ObstacleCause::Itself,
                     ));
                 } else {
-                    indirect.entry(*node).or_default().push(to_obstacle(
+                    colocated_obstacles.entry(*node).or_default().push(to_obstacle(
                         ctx,
                         member,
                         *node,
@@ -140,10 +146,10 @@ fn add_indirect_obstacles(
             }
         }
     }
-    for (node, obstacles) in indirect {
-        direct.entry(node).or_insert(obstacles);
+    for (node, obstacles) in colocated_obstacles {
+        obstacles_by_node.entry(node).or_insert(obstacles);
     }
-    direct
+    obstacles_by_node
 }
 
 /// Whether the manifests alone let more than one node run the resource. If not, no other node can take over.
@@ -155,41 +161,43 @@ pub fn can_fail_over(spec: &Spec, state: &State, resource: &ResourceId) -> bool 
 /// Resources that the manifests alone let run on more than one node. Faster than asking for each one.
 pub fn resources_with_failover(spec: &Spec, state: &State) -> BTreeSet<ResourceId> {
     let ctx = PlanContext::new(spec, state);
-    let movable = ctx.resources.indexes().filter(|resource| has_several_eligible_nodes(&ctx, *resource));
-    movable.map(|resource| ctx.resources[resource].id.clone()).collect()
+    let movable_resources = ctx.resources.indexes().filter(|resource| has_several_eligible_nodes(&ctx, *resource));
+    movable_resources.map(|resource| ctx.resources[resource].id.clone()).collect()
 }
 
-/// A node that could take a resource over, if only what its agent needs were there.
+/// A node that could take over a resource, except that the resource's agent or its software is not installed there.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingAgent {
     pub resource: ResourceId,
     pub node: NodeId,
-    /// What the probe said. It may be empty.
+    /// The message of the probe that reported "not installed". It may be empty.
     pub reason: String,
 }
 
-/// The nodes that could not take over a resource that runs elsewhere, although nothing else forbids it.
+/// Finds the nodes that cannot take over a running resource only because its agent is not installed there.
 pub fn missing_agents(spec: &Spec, state: &State) -> Vec<MissingAgent> {
     if !state.probes.values().any(|probe| probe.reading == MonitorResult::NotInstalled) {
         return Vec::new();
     }
     let ctx = PlanContext::new(spec, state);
-    let mut missing = Vec::new();
+    let mut nodes_missing_agent = Vec::new();
     for (resource, resource_info) in ctx.resources.iter_enumerated() {
         if resource_info.missing_agent_probes.is_empty() || !resource_info.is_managed || resource_info.claims.is_empty()
         {
             continue;
         }
-        let banned = banned_nodes(&ctx, resource);
-        for (node, probe) in resource_info.missing_agent_probes.iter().filter(|(node, _)| !banned.contains(node)) {
-            missing.push(MissingAgent {
+        let banned_node_indexes = banned_nodes(&ctx, resource);
+        for (node, probe) in
+            resource_info.missing_agent_probes.iter().filter(|(node, _)| !banned_node_indexes.contains(node))
+        {
+            nodes_missing_agent.push(MissingAgent {
                 resource: resource_info.id.clone(),
                 node: ctx.nodes[*node].id.clone(),
                 reason: probe.text.clone(),
             });
         }
     }
-    missing
+    nodes_missing_agent
 }
 
 /// The resources that may run on this node, but neither run nor are assigned there.
@@ -198,29 +206,30 @@ pub fn standby_resources(spec: &Spec, state: &State, node: &NodeId) -> Vec<Resou
     let Some(&node_index) = ctx.node_indexes.get(node) else { return Vec::new() };
     let assigned_here = state.assignment.iter().filter(|(_, assignment)| &assignment.to.node == node);
     let assigned_here: BTreeSet<&ResourceId> = assigned_here.map(|(instance, _)| &instance.resource).collect();
-    let mut standby = Vec::new();
+    let mut standby_resource_ids = Vec::new();
     for (resource, resource_info) in ctx.resources.iter_enumerated() {
-        let is_here = assigned_here.contains(resource_info.id) || resource_info.claim_on(node_index).is_some();
+        let is_on_this_node = assigned_here.contains(resource_info.id) || resource_info.claim_on(node_index).is_some();
         let should_run = resource_info.is_managed && resource_info.is_runnable && resource_info.stop_reason.is_none();
-        if should_run && !is_here && !banned_nodes(&ctx, resource).contains(&node_index) {
-            standby.push(resource_info.id.clone());
+        if should_run && !is_on_this_node && !banned_nodes(&ctx, resource).contains(&node_index) {
+            standby_resource_ids.push(resource_info.id.clone());
         }
     }
-    standby
+    standby_resource_ids
 }
 
-/// The nodes that may not run a resource, whether its agent is there or not. A group runs as a whole.
+/// The nodes that are banned for a resource or for any member of its group. A missing agent does not count as a ban
+/// here.
 fn banned_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> BTreeSet<NodeIdx> {
     let members = ctx.resources[resource].group.map_or_else(|| vec![resource], |group| ctx.members(group));
-    let mut banned = BTreeSet::new();
+    let mut banned_node_indexes = BTreeSet::new();
     for member in members {
         visit_score_parts(ctx, member, &mut |node, delta, source| {
             if delta.is_never() && !matches!(source, ScoreSource::NotInstalled(_)) {
-                banned.insert(node);
+                banned_node_indexes.insert(node);
             }
         });
     }
-    banned
+    banned_node_indexes
 }
 
 fn to_obstacle(
@@ -268,7 +277,7 @@ fn describe_obstacle(resource: &ResourceId, node: &NodeId, source: &ScoreSource<
         ScoreSource::Primary(None)
         | ScoreSource::Dependant(None)
         | ScoreSource::FilesInvalid(_)
-        | ScoreSource::HasData
+        | ScoreSource::BuiltinPromotionScore
         | ScoreSource::Stickiness => format!("{resource} goes where the rest of its group can run"),
     }
 }
@@ -303,7 +312,7 @@ fn obstacle_hint(
         ScoreSource::Primary(_)
         | ScoreSource::Dependant(_)
         | ScoreSource::FilesInvalid(_)
-        | ScoreSource::HasData
+        | ScoreSource::BuiltinPromotionScore
         | ScoreSource::Stickiness => format!("`hafen why {resource} --not {node}` tells more"),
     };
     ObstacleHint::Other(advice)
@@ -311,7 +320,7 @@ fn obstacle_hint(
 
 fn unavailability_hint(node: &NodeId, unavailability: &UnavailableReason<'_>) -> String {
     match unavailability {
-        UnavailableReason::Unlisted => format!("add a Node document for {node}, and push"),
+        UnavailableReason::NoNodeDocument => format!("add a Node document for {node}, and push"),
         UnavailableReason::Witness => format!("its Node document says `role: Witness`: {node} runs nothing"),
         UnavailableReason::NotOnline(_) | UnavailableReason::ToBeFenced => {
             "`hafen status` shows which nodes are online".to_owned()
@@ -345,8 +354,9 @@ mod tests {
         for node in ["n2", "n3"] {
             w.set_probe("db", node, MonitorResult::NotInstalled).set_probe("web", node, MonitorResult::NotInstalled);
         }
-        let missing = missing_agents(&w.spec, &w.state);
-        let names: Vec<_> = missing.iter().map(|entry| (entry.resource.as_str(), entry.node.as_str())).collect();
+        let nodes_missing_agent = missing_agents(&w.spec, &w.state);
+        let names: Vec<_> =
+            nodes_missing_agent.iter().map(|entry| (entry.resource.as_str(), entry.node.as_str())).collect();
         assert_eq!(names, [("db", "n2")], "n3 may not run it, and web runs nowhere");
     }
 }

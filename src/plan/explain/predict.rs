@@ -14,18 +14,18 @@ use hafen_state::{ClaimKey, State};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// One action, as people see it.
+/// One action as `hafen plan` shows it. It may combine several steps: a move is a stop and a start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PredictedAction {
     pub kind: PredictedKind,
-    /// None for `Fence`.
+    /// The instance that the action concerns. None for `Fence`.
     pub instance: Option<InstanceId>,
     pub node: NodeId,
     /// The node that the instance leaves, for `Move` and `Migrate`.
     pub from: Option<NodeId>,
     pub reason: Reason,
-    /// The time of all its steps together, without the time that they wait for others.
+    /// The total duration of the action's steps, without the time spent waiting for other actions.
     pub takes: TimeEstimate,
     /// The positions of earlier actions of the prediction that must come before this one.
     #[serde(default)]
@@ -47,7 +47,7 @@ pub enum PredictedKind {
     Stop,
     /// Stop and start on one node.
     Restart,
-    /// Takes over changed parameters while it runs.
+    /// The instance applies changed parameters without a restart.
     Reload,
     /// Stop, or fencing, on one node and start on another.
     Move,
@@ -76,19 +76,19 @@ pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
 /// Combines the stop and the start of an instance into one action. Leaves out probes and notices.
 fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<PredictedAction> {
     let mut actions: Vec<PredictedAction> = Vec::new();
-    let mut open_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
+    let mut unpaired_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();
     let mut claimed_nodes: BTreeMap<&InstanceId, Vec<&NodeId>> = BTreeMap::new();
     for key in initial_state.claims.keys() {
         claimed_nodes.entry(&key.instance).or_default().push(&key.node);
     }
-    let mut fenced: Vec<NodeId> = Vec::new();
+    let mut fenced_nodes: Vec<NodeId> = Vec::new();
     for step in steps {
         let duration = step_duration(spec, initial_state, &step);
 
         let kind = match &step.kind {
             StepKind::Probe | StepKind::Notify { .. } => continue,
             StepKind::Fence { node } => {
-                fenced.push(node.clone());
+                fenced_nodes.push(node.clone());
                 PredictedKind::Fence
             }
             StepKind::Start => PredictedKind::Start,
@@ -111,25 +111,27 @@ fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<Pr
             after: Vec::new(),
         };
         if step.kind == StepKind::MigrateFrom {
-            if let Some(departure) =
+            if let Some(migration_action) =
                 actions.iter_mut().find(|other| other.kind == kind && other.instance == action.instance)
             {
-                departure.from = Some(std::mem::replace(&mut departure.node, action.node));
-                departure.takes = departure.takes.plus(duration);
+                migration_action.from = Some(std::mem::replace(&mut migration_action.node, action.node));
+                migration_action.takes = migration_action.takes.plus(duration);
                 continue;
             }
         } else if kind == PredictedKind::Start {
-            if let Some(position) = open_stops.get_mut(&id).and_then(VecDeque::pop_front) {
+            if let Some(position) = unpaired_stops.get_mut(&id).and_then(VecDeque::pop_front) {
                 add_start_to_stop(&mut actions[position], action);
                 continue;
             }
-            if let Some(&lost_node) = claimed_nodes.get(&id).into_iter().flatten().find(|node| fenced.contains(node)) {
+            if let Some(&lost_node) =
+                claimed_nodes.get(&id).into_iter().flatten().find(|node| fenced_nodes.contains(node))
+            {
                 action.kind = PredictedKind::Move;
                 action.from = Some(lost_node.clone());
                 action.reason = Reason::NodeLost { node: lost_node.clone() };
             }
         } else if kind == PredictedKind::Stop {
-            open_stops.entry(id).or_default().push_back(actions.len());
+            unpaired_stops.entry(id).or_default().push_back(actions.len());
         }
         actions.push(action);
     }
@@ -153,15 +155,15 @@ fn link_dependencies(actions: &mut [PredictedAction], timeline: &Timeline) {
     for (action, position) in actions.iter().zip(0..) {
         positions_by_instance.entry(action.instance.clone()).or_default().push(position);
     }
-    let mut pairs: BTreeSet<(u32, u32)> = BTreeSet::new();
+    let mut dependency_pairs: BTreeSet<(u32, u32)> = BTreeSet::new();
     for (before, after) in timeline.ordered_pairs() {
         if let Some(before) = position_of_step(actions, &positions_by_instance, before)
             && let Some(after) = position_of_step(actions, &positions_by_instance, after)
         {
-            pairs.insert((after, before));
+            dependency_pairs.insert((after, before));
         }
     }
-    for (after, before) in pairs.into_iter().filter(|(after, before)| before < after) {
+    for (after, before) in dependency_pairs.into_iter().filter(|(after, before)| before < after) {
         actions[after as usize].after.push(before);
     }
 }

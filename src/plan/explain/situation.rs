@@ -1,5 +1,5 @@
-//! Summarises what an operator sees of a cluster. A plan that was shown to an operator is valid as long as this is the
-//! same.
+//! Summarises what an operator sees of a cluster. A plan that was shown to an operator stays valid as long as the
+//! summary does not change.
 //!
 //! Input: a state. Output: bytes that are equal while the same instances run in the same places, the same nodes are
 //! there and the same overrides are in force. Indexes, times and the repeated results of probes and monitors are left
@@ -8,7 +8,8 @@
 use hafen_model::{NodeId, Role};
 use hafen_state::{ClaimKey, Membership, OverrideKind, OverrideScope, Phase, State};
 
-/// The summary, as bytes to be compared.
+/// A fingerprint of the nodes, claims, overrides and failures in `state`. Compare two results to see whether a plan
+/// that an operator saw is still valid.
 pub fn situation(state: &State) -> Vec<u8> {
     let nodes: Vec<(&NodeId, Membership, bool)> =
         state.nodes.iter().map(|(name, node)| (name, node.membership, node.suspicion.is_some())).collect();

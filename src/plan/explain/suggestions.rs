@@ -3,9 +3,9 @@
 //! Input: a spec, a state, a resource and a node. Output: the smallest changes, one or two at a time, after which
 //! [`assign()`] sends the resource there. Each change was tried in a plan; nothing is concluded from scores.
 //!
-//! Invariants: at most [`MAX_TRIES`] plans are made, and two for the question itself, so that a question costs a
-//! running cluster little. Changes that concern the resource itself are tried first. An empty answer means that none of
-//! the tried changes is enough, not that no change is.
+//! Invariants: a search makes at most [`MAX_TRIAL_PLANS`] trial plans, plus two plans of the unchanged input, so that
+//! it costs a running cluster little. Changes that concern the resource itself are tried first. An empty answer means
+//! that none of the tried changes is enough, not that no change is.
 
 use crate::assign;
 use crate::explain::describe_override;
@@ -14,13 +14,14 @@ use hafen_model::{Kind, NodeId, Origin, OverrideId, Resource, ResourceId, Spec, 
 use hafen_state::{Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
-/// A plan of a large cluster takes about 15 ms, and the leader may have to answer the question.
-const MAX_TRIES: usize = 64;
+/// The maximum number of trial plans in one search. A plan of a large cluster takes about 15 ms, and the search may run
+/// on the leader.
+const MAX_TRIAL_PLANS: usize = 64;
 
 /// One change to the spec or the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SuggestedChange {
-    /// For example ``without the Location `at-home` ``.
+    /// The change as text for the operator, such as "if n2 were online".
     pub description: String,
     /// The manifest line that would have to change, if there is one.
     pub origin: Option<Origin>,
@@ -34,7 +35,7 @@ pub enum SearchCoverage {
     Truncated,
 }
 
-/// A change to a copy of the spec or the state.
+/// A trial change, which is applied to a temporary copy of the spec or the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HypotheticalEdit {
     RemoveLocation(String),
@@ -45,13 +46,14 @@ enum HypotheticalEdit {
     ClearStickiness,
     SetStarted,
     ClearUtilization,
-    /// Nothing may run on this node, where the resource is assigned at present.
+    /// Drains the node to which the resource is assigned now.
     DrainNode(NodeId),
 }
 
-/// The changes after which every member of `resource` has a copy on `node`. Empty if every member already has one.
+/// Finds changes after which the planner would place every member of `resource` on `node`. Each inner list is one
+/// sufficient combination. The result is empty if the resource is already placed there.
 ///
-/// Before each plan it calls `has_time_left`, which returns false when the time is up. The caller keeps the clock.
+/// The search calls `has_time_left` before each trial plan, and stops trying when it returns false.
 pub fn changes_to_run_on(
     spec: &Spec,
     state: &State,
@@ -67,34 +69,35 @@ pub fn changes_to_run_on(
     let mut search = SuggestionSearch {
         query: &query,
         has_time_left,
-        tries_left: MAX_TRIES,
+        tries_left: MAX_TRIAL_PLANS,
         coverage: SearchCoverage::Complete,
-        found: Vec::new(),
+        sufficient_changes: Vec::new(),
     };
     for edit in &edits {
         search.try_edits(&[edit]);
     }
-    if search.found.is_empty() {
+    if search.sufficient_changes.is_empty() {
         for (index, first) in edits.iter().enumerate() {
             for second in &edits[index + 1..] {
                 search.try_edits(&[first, second]);
             }
         }
     }
-    (search.found, search.coverage)
+    (search.sufficient_changes, search.coverage)
 }
 
-/// Tries edits until the plans or the time are used up.
+/// Tries edits until [`MAX_TRIAL_PLANS`] or the caller's time limit is reached.
 struct SuggestionSearch<'a> {
     query: &'a PlacementQuery<'a>,
     has_time_left: &'a dyn Fn() -> bool,
     tries_left: usize,
     coverage: SearchCoverage,
-    found: Vec<Vec<SuggestedChange>>,
+    sufficient_changes: Vec<Vec<SuggestedChange>>,
 }
 
 impl SuggestionSearch<'_> {
-    /// Plans with these edits together, and records them if they are enough.
+    /// Plans with all of `edits` applied, and records them as a suggestion if the resource is then placed on the wanted
+    /// node.
     fn try_edits(&mut self, edits: &[&HypotheticalEdit]) {
         if self.tries_left == 0 || !(self.has_time_left)() {
             self.coverage = SearchCoverage::Truncated;
@@ -107,7 +110,7 @@ impl SuggestionSearch<'_> {
             self.query.apply(edit, &mut spec, &mut state);
         }
         if self.query.is_placed_on_node(&spec, &state) {
-            self.found.push(edits.iter().map(|edit| self.query.describe(edit)).collect());
+            self.sufficient_changes.push(edits.iter().map(|edit| self.query.describe(edit)).collect());
         }
     }
 }
@@ -153,7 +156,7 @@ impl<'a> PlacementQuery<'a> {
         if membership.is_some_and(|membership| membership != Membership::Online) {
             edits.push(HypotheticalEdit::BringOnline);
         }
-        let mut unrelated = Vec::new();
+        let mut unrelated_edits = Vec::new();
         for (id, override_entry) in
             self.state.overrides.iter().filter(|(_, override_entry)| is_override_active(self.state, override_entry))
         {
@@ -165,7 +168,7 @@ impl<'a> PlacementQuery<'a> {
             if is_related {
                 edits.push(HypotheticalEdit::RemoveOverride(*id))
             } else {
-                unrelated.push(HypotheticalEdit::RemoveOverride(*id))
+                unrelated_edits.push(HypotheticalEdit::RemoveOverride(*id))
             }
         }
         if self.members().any(|member| self.spec.resources[member].target_role == TargetRole::Stopped) {
@@ -181,7 +184,7 @@ impl<'a> PlacementQuery<'a> {
         }
         for (name, location) in &self.spec.locations {
             let edit = HypotheticalEdit::RemoveLocation(name.clone());
-            if self.related_names.contains(&location.resource) { edits.push(edit) } else { unrelated.push(edit) }
+            if self.related_names.contains(&location.resource) { edits.push(edit) } else { unrelated_edits.push(edit) }
         }
         for (name, colocation) in &self.spec.colocations {
             let edit = HypotheticalEdit::RemoveColocation(name.clone());
@@ -189,7 +192,7 @@ impl<'a> PlacementQuery<'a> {
             if ends.into_iter().any(|end| self.related_names.contains(end)) {
                 edits.push(edit)
             } else {
-                unrelated.push(edit)
+                unrelated_edits.push(edit)
             }
         }
         edits.push(HypotheticalEdit::ClearStickiness);
@@ -203,7 +206,7 @@ impl<'a> PlacementQuery<'a> {
         edits.extend(
             current_nodes.into_iter().filter(|current_node| current_node != self.node).map(HypotheticalEdit::DrainNode),
         );
-        edits.extend(unrelated);
+        edits.extend(unrelated_edits);
         edits
     }
 

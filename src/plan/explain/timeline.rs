@@ -21,10 +21,10 @@ use std::time::Duration;
 /// Where an estimate comes from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub enum EstimateSource {
-    /// Only from measurements on this cluster.
+    /// The estimate comes only from durations measured on this cluster.
     #[default]
     Measured,
-    /// At least in part from timeouts, the longest time that an action may take.
+    /// The estimate is at least partly based on timeouts, so it is an upper bound.
     TimeOut,
 }
 
@@ -73,7 +73,7 @@ pub struct PredictedOutage {
     pub node: NodeId,
     /// The role that is missing. With `Promoted`, the instance may still run unpromoted.
     pub role: Role,
-    /// None: it does not come back.
+    /// How long the outage lasts. None: the instance does not come back.
     pub lasts: Option<TimeEstimate>,
 }
 
@@ -99,17 +99,17 @@ struct TimedStep {
     ends_at: TimelinePoint,
 }
 
-/// The times of all rounds so far.
+/// The estimated begin and end times of all steps that a dry run has simulated so far.
 #[derive(Debug, Default)]
 pub struct Timeline {
-    /// By step: all steps that some graph put before it.
+    /// For each step: the steps that preceded it in the graph of any round.
     predecessors: BTreeMap<StepId, BTreeSet<StepId>>,
     /// Steps that were in the graph of an earlier round.
     seen_steps: BTreeSet<StepId>,
     end_times: BTreeMap<StepId, TimelinePoint>,
     /// By instance: when its latest step ends.
     last_end_by_instance: BTreeMap<InstanceId, TimelinePoint>,
-    /// When all rounds so far are over.
+    /// The time at which the last of all steps so far ends.
     latest_end: TimelinePoint,
     steps: Vec<TimedStep>,
 }
@@ -165,10 +165,12 @@ impl Timeline {
             let down_at = if is_already_down {
                 Some(TimelinePoint::default())
             } else {
-                begin_of(resource_steps, &StepKind::Stop, key)
+                begin_time_of(resource_steps, &StepKind::Stop, key)
             };
             if claim.role == Role::Promoted {
-                let Some(demoted_at) = begin_of(resource_steps, &StepKind::Demote, key).or(down_at) else { continue };
+                let Some(demoted_at) = begin_time_of(resource_steps, &StepKind::Demote, key).or(down_at) else {
+                    continue;
+                };
                 let promotions = resource_steps.iter().copied().filter(|step| step.kind == StepKind::Promote);
                 outages.push(PredictedOutage::new(key, claim.role, time_until_done(demoted_at, promotions)));
                 continue;
@@ -191,11 +193,11 @@ impl Timeline {
 }
 
 /// When the first step of this kind for a claim begins.
-fn begin_of(steps: &[&TimedStep], kind: &StepKind, key: &ClaimKey) -> Option<TimelinePoint> {
+fn begin_time_of(steps: &[&TimedStep], kind: &StepKind, key: &ClaimKey) -> Option<TimelinePoint> {
     Some(steps.iter().find(|step| step.kind == *kind && step.key == *key)?.begins_at)
 }
 
-/// The time from `start` until the end of the first of these steps that does not begin earlier.
+/// The time from `start` until the end of the first step in `steps` that begins at or after `start`.
 fn time_until_done<'s>(start: TimelinePoint, mut steps: impl Iterator<Item = &'s TimedStep>) -> Option<TimeEstimate> {
     Some(steps.find(|step| step.begins_at.ms >= start.ms)?.ends_at.since(start))
 }

@@ -6,16 +6,17 @@ use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole}
 use hafen_state::{Phase, State};
 use std::collections::BTreeMap;
 
-/// How many reasons are named.
+/// The maximum number of reasons in the text that explains why no replica is promoted.
 const MAX_REASONS: usize = 3;
 
-/// A resource whose copies run, while none of them is to be promoted.
+/// A resource whose replicas run, while none of them is to be promoted.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnpromotedResource {
     pub resource: ResourceId,
-    /// Why no copy is promoted.
+    /// Why no replica is promoted.
     pub reason: String,
-    /// Since when a copy runs, by the log's clock. Its agent may need a moment until it allows the promotion.
+    /// When the oldest running replica started, in ms of the log's clock. An agent may need a moment after the start
+    /// before it allows a promotion.
     pub since_ms: u64,
 }
 
@@ -30,9 +31,9 @@ pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &Assignment)
             if !should_be_promoted(spec, resource) || is_promoted_somewhere(state, assignment, resource) {
                 continue;
             }
-            let running =
+            let running_claims =
                 state.claims_of(resource).filter(|(_, claim)| claim.phase == Phase::Running && claim.failure.is_none());
-            let Some(since_ms) = running.map(|(_, claim)| claim.since_ms).min() else { continue };
+            let Some(since_ms) = running_claims.map(|(_, claim)| claim.since_ms).min() else { continue };
             unpromoted.push(UnpromotedResource {
                 resource: resource.clone(),
                 reason: unpromoted_reasons(spec, state, resource),
@@ -50,7 +51,7 @@ fn should_be_promoted(spec: &Spec, name: &ResourceId) -> bool {
         && matches!(resource.target_role, TargetRole::Started | TargetRole::Promoted)
 }
 
-/// Whether a copy is assigned the promoted role, or may still have it on a lost node.
+/// Whether a replica is assigned the promoted role, or may still have it on a lost node.
 fn is_promoted_somewhere(state: &State, assignment: &Assignment, resource: &ResourceId) -> bool {
     let mut placements = assignment.placements.iter().filter(|(id, _)| &id.resource == resource);
     state.claims_of(resource).any(|(key, claim)| claim.role == Role::Promoted && !state.is_online(&key.node))
@@ -67,10 +68,10 @@ fn unpromoted_reasons(spec: &Spec, state: &State, resource: &ResourceId) -> Stri
     if messages.is_empty() { "no copy may be promoted".to_owned() } else { messages.join("; ") }
 }
 
-/// The instances that no node may run, and those that are placed nowhere because they must start after one of these.
+/// The instances that have no node: those that no node may run, and those that are ordered after such an instance.
 pub fn unplaced_instances(assignment: &Assignment) -> BTreeMap<&InstanceId, &Reason> {
     let mut unplaced: BTreeMap<&InstanceId, &Reason> = BTreeMap::new();
-    let mut followers: BTreeMap<&ResourceId, Vec<(&InstanceId, &Reason)>> = BTreeMap::new();
+    let mut dependants_by_resource: BTreeMap<&ResourceId, Vec<(&InstanceId, &Reason)>> = BTreeMap::new();
     for (id, verdict) in &assignment.verdicts {
         let is_placed = assignment.placements.get(id).is_some_and(Option::is_some);
         match verdict {
@@ -78,14 +79,14 @@ pub fn unplaced_instances(assignment: &Assignment) -> BTreeMap<&InstanceId, &Rea
                 unplaced.insert(id, reason);
             }
             Verdict::Wait(reason @ Reason::After { instance, .. }) if !is_placed => {
-                followers.entry(&instance.resource).or_default().push((id, reason));
+                dependants_by_resource.entry(&instance.resource).or_default().push((id, reason));
             }
             Verdict::Keep | Verdict::Act | Verdict::Wait(_) | Verdict::Blocked(_) => {}
         }
     }
     let mut queue: Vec<&ResourceId> = unplaced.keys().map(|id| &id.resource).collect();
-    while let Some(required) = queue.pop() {
-        for (id, reason) in followers.remove(required).unwrap_or_default() {
+    while let Some(required_resource) = queue.pop() {
+        for (id, reason) in dependants_by_resource.remove(required_resource).unwrap_or_default() {
             unplaced.insert(id, reason);
             queue.push(&id.resource);
         }

@@ -15,19 +15,20 @@ use crate::order::soft_edges::SoftEdge;
 use crate::order::{InstanceStep, StepGraphBuilder};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::LiveClaim;
-use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use hafen_model::{OrderAction, OrderStrength, Reason, Role};
 use std::collections::BTreeMap;
 
-/// Whether what a step needs is there already.
+/// Whether the resources that a step requires already run, or which steps will start them.
 #[derive(Clone, Default)]
 struct RequirementStatus {
     is_satisfied: bool,
-    /// If it is not satisfied: the steps that will satisfy it.
+    /// The steps that will satisfy the requirement, if `is_satisfied` is false.
     pending_steps: Vec<StepIdx>,
 }
 
-/// An order applies between steps with equal keys.
+/// The key that pairs the steps of an order's `first` resource with those of its `then` resource. The order applies
+/// between steps with equal keys.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PairingKey {
     InstanceNumber(Option<u32>),
@@ -58,8 +59,9 @@ impl StepGraphBuilder<'_, '_> {
         let propagates_restart = ordering.is_requirement() && ordering.symmetric;
         let edge_strength =
             if ordering.strength == OrderStrength::Required { EdgeStrength::Required } else { EdgeStrength::OrderOnly };
-        // If there are several copies or alternatives, one that comes up is enough.
-        let has_alternatives = ordering.alternative_set.is_some()
+        // If `first` has several replicas or alternatives, `then` needs only one of them, so no single edge is
+        // required.
+        let has_alternatives = ordering.alternatives_id.is_some()
             || (ordering.pairing == InstancePairing::All && self.ctx.resources[ordering.first].clone.is_some());
         let start_strength =
             if ordering.is_requirement() && has_alternatives { EdgeStrength::OrderOnly } else { edge_strength };
@@ -77,30 +79,32 @@ impl StepGraphBuilder<'_, '_> {
                 .iter()
                 .take_while(|then| PairingKey::new(ordering, intents, then.instance, then.node) == key)
             {
-                if first.kind.provides(&first_kind) && then.kind.waits_like(&then_kind) {
+                if first.kind.satisfies_order_on(&first_kind) && then.kind.is_delayed_as(&then_kind) {
                     self.add_edge(first.vertex, then.vertex, start_strength);
                 }
-                // A promoted copy may stop without a demote step of its own.
+                // A promoted replica may stop without a demote step of its own.
                 let first_goes_down = first.kind.takes_down(&first_reverse_kind)
                     || (first_reverse_kind == StepKind::Demote && first.kind == StepKind::Stop);
                 if ordering.symmetric
                     && first_goes_down
                     && (then.kind == then_reverse_kind || self.migrates_away_from(ordering, &first, then))
                 {
-                    // Add this edge even if the stop of `first` is committed already: that commit may have come late,
-                    // or together with a claim for a dependant. A step that its node has begun goes on in any case.
+                    // Add the edge even if the stop of `first` is already committed to the log. That commit may have
+                    // come late, or together with a claim for `then`. The edge does not interrupt a step that its node
+                    // has begun.
                     self.graph.graph.add_edge(then.vertex, first.vertex, edge_strength);
                 }
                 // `then` stops because `first` restarts, so it must be down before `first` comes up.
-                if propagates_restart && first.kind.provides(&first_kind) && then.kind == then_reverse_kind {
+                if propagates_restart && first.kind.satisfies_order_on(&first_kind) && then.kind == then_reverse_kind {
                     self.add_required_edge(then.vertex, first.vertex);
                 }
             }
         }
     }
 
-    /// Whether a step migrates an instance away from a resource that it runs on top of. That resource must stay until
-    /// the instance has arrived elsewhere. If it is a clone, only its copy on the instance's node counts.
+    /// Whether step `then` migrates an instance away from a required resource that step `first` stops or demotes. The
+    /// required resource must stay until the instance has arrived on its target. If it is a clone, only its replica on
+    /// the source node counts.
     fn migrates_away_from(&self, ordering: &OrderEdge, first: &InstanceStep, then: &InstanceStep) -> bool {
         let claims = &self.intents.instances[then.instance].claims;
         let is_migration = matches!(then.kind, StepKind::MigrateTo | StepKind::MigrateFrom);
@@ -108,45 +112,47 @@ impl StepGraphBuilder<'_, '_> {
             matches!(first.kind, StepKind::Stop | StepKind::Demote) && !self.ctx.quirks.has(Quirk::MigrationAsMove);
         is_migration
             && first_goes_down
-            && ordering.is_stacked()
+            && ordering.then_runs_on_top_of_first()
             && (self.ctx.resources[ordering.first].clone.is_none()
                 || claims.iter().any(|(live_claim, _)| live_claim.node == first.node))
     }
 
-    /// Whether an instance that cannot be stopped prevents the stop of what it needs.
+    /// Whether an instance that cannot be stopped also blocks the stop of a resource that it requires.
     ///
-    /// It always does, except for Pacemaker. Outside of groups, Pacemaker lets the needed resource stop if
-    /// the instance is unmanaged and has not failed, or if the order names a group or a clone.
+    /// In hafen it always does. Outside of groups, Pacemaker lets the required resource stop in two cases: the instance
+    /// is unmanaged and has not failed, or the order names a group or a clone.
     fn blocks_stop(&self, ordering: &OrderEdge, live_claim: &LiveClaim<'_>, reason: &Reason) -> bool {
         let is_only_unmanaged = *reason == Reason::Unmanaged && live_claim.claim.failure.is_none();
         !self.ctx.quirks.has(Quirk::RestartPropagation)
             || ordering.pairing == InstancePairing::SameInstance
-            || (ordering.is_direct && !is_only_unmanaged)
+            || (ordering.is_between_named_primitives && !is_only_unmanaged)
     }
 
     /// Blocks the stop of a resource if an instance that needs it cannot be stopped.
     fn block_stops_of_required(&mut self, ordering: &OrderEdge) {
         let intents = self.intents;
-        let mut stuck_reasons: BTreeMap<PairingKey, &Reason> = BTreeMap::new();
+        let mut unstoppable_reasons: BTreeMap<PairingKey, &Reason> = BTreeMap::new();
         for &then in &intents.by_resource[ordering.then] {
             for (live_claim, disposition) in &intents.instances[then].claims {
                 if let ClaimDisposition::LeaveAlone(reason) = disposition
                     && self.blocks_stop(ordering, live_claim, reason)
                 {
-                    stuck_reasons.entry(PairingKey::new(ordering, intents, then, live_claim.node)).or_insert(reason);
+                    unstoppable_reasons
+                        .entry(PairingKey::new(ordering, intents, then, live_claim.node))
+                        .or_insert(reason);
                 }
             }
         }
         let reverse_kind = step_kind_of(ordering.first_action.opposite());
-        // For Pacemaker, a start in a group would restart the later members that already run, so it is
-        // blocked too.
+        // For Pacemaker, starting a group member would restart the later members. If one of those cannot be stopped,
+        // the start is blocked too.
         let blocks_starts =
             self.ctx.quirks.has(Quirk::RestartPropagation) && ordering.pairing == InstancePairing::SameInstance;
         for first in self.steps_of(ordering.first) {
             let is_affected = first.kind.takes_down(&reverse_kind) || (blocks_starts && first.kind == StepKind::Start);
             if is_affected
                 && let Some(&reason) =
-                    stuck_reasons.get(&PairingKey::new(ordering, intents, first.instance, first.node))
+                    unstoppable_reasons.get(&PairingKey::new(ordering, intents, first.instance, first.node))
             {
                 self.block_step(first.vertex, Verdict::Blocked(reason.clone()));
             }
@@ -155,7 +161,7 @@ impl StepGraphBuilder<'_, '_> {
 
     /// Blocks starts and promotions whose mandatory predecessor neither runs nor is going to.
     pub(super) fn block_unmet_requirements(&mut self, orderings: &[OrderEdge]) {
-        for alternatives in requirement_sets(orderings) {
+        for alternatives in group_requirement_alternatives(orderings) {
             self.block_unless_one_is_met(&alternatives);
         }
     }
@@ -166,14 +172,14 @@ impl StepGraphBuilder<'_, '_> {
         let mut waiting_steps = self.steps_of(alternatives[0].then);
         waiting_steps.retain(|step| {
             let is_running_start = then_kind == StepKind::Start && self.graph.graph[step.vertex].is_running;
-            step.kind.waits_like(&then_kind) && !is_running_start
+            step.kind.is_delayed_as(&then_kind) && !is_running_start
         });
         if waiting_steps.is_empty() {
             return;
         }
         let predecessors: Vec<PredecessorIndex<'_>> =
             alternatives.iter().map(|ordering| PredecessorIndex::new(ordering, intents)).collect();
-        // If all copies count, the status is the same for every step.
+        // An order with `InstancePairing::All` has the same status for every waiting step, so compute it once.
         let mut shared_status = RequirementStatus::default();
         for ordering in alternatives.iter().filter(|ordering| ordering.pairing == InstancePairing::All) {
             self.add_to_status(ordering, &intents.by_resource[ordering.first], &mut shared_status);
@@ -196,7 +202,7 @@ impl StepGraphBuilder<'_, '_> {
                 continue;
             }
             if !status.pending_steps.is_empty() {
-                self.graph.any_of.push((then.vertex, status.pending_steps));
+                self.graph.alternative_predecessors.push((then.vertex, status.pending_steps));
                 continue;
             }
             let instance = match predecessors[0].predecessors_of(intents, then.instance, then.node).first() {
@@ -208,32 +214,32 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Adds one alternative to a status: whether enough of these instances run already, or else the steps that will
-    /// bring up enough of them.
+    /// Updates `status` for one order. The order is satisfied if enough of `predecessors` already run. Otherwise this
+    /// records the steps that will start or promote enough of them.
     fn add_to_status(&self, ordering: &OrderEdge, predecessors: &[InstanceIdx], status: &mut RequirementStatus) {
         let min_instances = ordering.min_instances.unwrap_or(1) as usize;
         let intents = predecessors.iter().map(|first| &self.intents.instances[*first]);
-        let up_count = intents.filter(|intent| intent.stays_up(self.ctx, ordering.waits_for_promotion())).count();
-        if up_count >= min_instances {
+        let running_count = intents.filter(|intent| intent.stays_up(self.ctx, ordering.waits_for_promotion())).count();
+        if running_count >= min_instances {
             status.is_satisfied = true;
             return;
         }
         let steps: Vec<StepIdx> =
-            predecessors.iter().filter_map(|first| self.step_bringing_up(ordering, *first)).collect();
-        if up_count + steps.len() >= min_instances {
+            predecessors.iter().filter_map(|first| self.start_or_promote_step(ordering, *first)).collect();
+        if running_count + steps.len() >= min_instances {
             status.pending_steps.extend(steps);
         }
     }
 
     /// The step that starts or promotes an instance on its assigned node.
-    fn step_bringing_up(&self, ordering: &OrderEdge, first: InstanceIdx) -> Option<StepIdx> {
+    fn start_or_promote_step(&self, ordering: &OrderEdge, first: InstanceIdx) -> Option<StepIdx> {
         let (node, _) = self.intents.instances[first].assigned?;
         let kind = step_kind_of(ordering.first_action);
         let mut steps = self.steps_by_instance[first].iter().map(|step| &self.instance_steps[*step]);
-        steps.find(|step| step.kind.provides(&kind) && step.node == node).map(|step| step.vertex)
+        steps.find(|step| step.kind.satisfies_order_on(&kind) && step.node == node).map(|step| step.vertex)
     }
 
-    /// `ordered: true`: copies start one after the other and stop in reverse.
+    /// `ordered: true`: replicas start one after the other and stop in reverse.
     pub(super) fn add_ordered_clone_edges(&mut self) {
         for (resource, resource_info) in self.ctx.resources.iter_enumerated() {
             if !resource_info.clone.is_some_and(|clone| self.ctx.clones[clone].spec.ordered) {
@@ -249,7 +255,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// The steps of one kind of a resource: those that have begun, then the others, each by instance.
+    /// The steps of this `kind` for a resource. Steps that have begun come first; within each part they are sorted by
+    /// instance.
     fn vertices_in_instance_order(&self, resource: ResourceIdx, kind: &StepKind) -> Vec<StepIdx> {
         let mut steps = self.steps_of(resource);
         steps.retain(|step| step.kind == *kind);
@@ -257,8 +264,9 @@ impl StepGraphBuilder<'_, '_> {
         steps.iter().map(|step| step.vertex).collect()
     }
 
-    /// Keeps the steps of two serialised resources from running at the same time. A step that already runs goes first,
-    /// else the one that the constraint names first. An existing order is kept.
+    /// Adds soft edges for a `Serialize` order, so that the steps of its two resources do not overlap. A step that has
+    /// begun goes first. Otherwise the resource that the constraint names first goes first, unless other edges say the
+    /// opposite.
     pub(super) fn collect_serialize_edges(&self, ordering: &OrderEdge, soft_edges: &mut Vec<SoftEdge>) {
         let graph = &self.graph.graph;
         for &first in &self.steps_by_resource[ordering.first] {

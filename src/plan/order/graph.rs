@@ -19,7 +19,8 @@ use std::ops::{Index, IndexMut};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     pub kind: StepKind,
-    /// For `Fence` the node is the victim and the instance has an empty name.
+    /// The instance and the node of the step. For `Fence`, the node is the one to be fenced, and the instance name is
+    /// empty.
     pub key: ClaimKey,
     pub reason: Reason,
 }
@@ -38,7 +39,8 @@ impl Step {
 /// What a step does.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StepKind {
-    /// The instance number is None, or 0 for a clone, because a probe looks for the resource, not for one copy.
+    /// Checks whether the resource already runs on the node. A probe covers all replicas, so its instance number is 0
+    /// for a clone and None otherwise.
     Probe,
     Start,
     Stop,
@@ -49,30 +51,32 @@ pub enum StepKind {
     Fence {
         node: NodeId,
     },
-    /// Takes over changed parameters without a restart.
+    /// Applies changed parameters without a restart.
     Reload,
     /// Sends the running instance to its assigned node by live migration.
     MigrateTo,
     /// Receives an instance by live migration.
     MigrateFrom,
-    /// Notifies this copy of an operation on another copy, or on itself.
+    /// Notifies a replica of an operation on a replica of the same clone (OCF `notify`).
     Notify {
         notice: Epoch,
     },
 }
 
-/// Operations of one kind on copies of one resource that can start as soon as the other copies were notified.
+/// Operations of one kind, such as starts, on replicas of one clone. They can begin as soon as all replicas have been
+/// notified of them.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingAnnouncement {
     pub resource: ResourceId,
     pub operation: ActionKind,
     pub keys: Vec<ClaimKey>,
-    /// All operations that are planned for copies of this resource.
+    /// All operations that are planned for replicas of this resource.
     pub planned: Vec<(ActionKind, ClaimKey)>,
 }
 
 impl StepKind {
-    /// The agent's operation, if it is one that other copies are notified of.
+    /// The agent operation of this step, if it is one of those that clones are notified of: start, stop, promote or
+    /// demote.
     pub fn operation(&self) -> Option<ActionKind> {
         match self {
             Self::Start => Some(ActionKind::Start),
@@ -88,20 +92,18 @@ impl StepKind {
         }
     }
 
-    /// Whether this step brings a resource up for its dependants: it is of this `kind` or, if that is a start, the
-    /// arrival of a migration.
-    pub fn provides(&self, kind: &StepKind) -> bool {
+    /// Whether this step satisfies an order that waits for an action of this `kind`. `MigrateFrom` counts as a start.
+    pub fn satisfies_order_on(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateFrom)
     }
 
-    /// Whether this step waits until its dependencies are up: it is of this `kind` or, if that is a start, the first
-    /// half of a migration.
-    pub fn waits_like(&self, kind: &StepKind) -> bool {
+    /// Whether an order that delays actions of this `kind` also delays this step. `MigrateTo` counts as a start.
+    pub fn is_delayed_as(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Start && *self == Self::MigrateTo)
     }
 
-    /// Whether dependants must stop before this step: it is of this `kind` or, if that is a stop, the first half of a
-    /// migration.
+    /// Whether this step counts as a stop or demotion of this `kind`, so that dependants must stop first. `MigrateTo`
+    /// counts as a stop.
     pub fn takes_down(&self, kind: &StepKind) -> bool {
         self == kind || (*kind == Self::Stop && *self == Self::MigrateTo)
     }
@@ -115,7 +117,8 @@ pub struct StepVertex {
     pub blocker: Option<Verdict>,
     /// The node of this step is already carrying it out.
     pub is_running: bool,
-    /// The other copies of its clone must be notified first, and that has not begun.
+    /// Whether the step still needs its announcement: the replicas of its clone must be notified first, and no
+    /// notification has begun.
     pub is_unannounced: bool,
 }
 
@@ -124,7 +127,8 @@ impl StepVertex {
     fn is_permanently_blocked(&self) -> bool {
         match &self.blocker {
             None => false,
-            // Limits of this version of hafen do not exist for other planners, so they do not count.
+            // Fencing ends a wait for a lost node. A feature that hafen lacks does not count either, because Pacemaker
+            // would carry out the step.
             Some(Verdict::Wait(reason) | Verdict::Blocked(reason)) => {
                 !matches!(reason, Reason::NotInThisVersion { .. } | Reason::Fencing { .. } | Reason::NodeLost { .. })
             }
@@ -154,8 +158,8 @@ impl StepGraph {
 
     /// Orders `before` before `after`.
     pub fn add_edge(&mut self, before: StepIdx, after: StepIdx, strength: EdgeStrength) {
-        // This skips only a repetition of the newest edge, which comes first here. `dedup_edges` removes all other
-        // duplicates.
+        // Skip the edge only if it repeats the newest incoming edge, which petgraph returns first. `dedup_edges`
+        // removes all other duplicates later.
         let newest_edge = self.graph.edges_directed(graph_index(after), Direction::Incoming).next();
         if newest_edge.is_none_or(|edge| (step_index(edge.source()), *edge.weight()) != (before, strength)) {
             self.graph.add_edge(graph_index(before), graph_index(after), strength);
@@ -205,14 +209,15 @@ impl IndexMut<StepIdx> for StepGraph {
     }
 }
 
-/// What [`order`](crate::order()) returns.
+/// The steps that are still to be done, their dependencies, and a verdict for each instance. [`order`](crate::order())
+/// returns it.
 #[derive(Debug, Clone, Default)]
 pub struct Graph {
     pub graph: StepGraph,
     pub index: BTreeMap<(StepKind, ClaimKey), StepIdx>,
     pub verdicts: BTreeMap<InstanceId, Verdict>,
-    /// Steps that need at least one of several other steps.
-    pub any_of: Vec<(StepIdx, Vec<StepIdx>)>,
+    /// Pairs of a step and its alternative predecessors. The step needs at least one of them.
+    pub alternative_predecessors: Vec<(StepIdx, Vec<StepIdx>)>,
 }
 
 /// How strongly a step depends on a step before it.
@@ -220,26 +225,27 @@ pub struct Graph {
 pub enum EdgeStrength {
     /// The later step does not happen without the earlier one.
     Required,
-    /// Only the order counts, if both steps happen.
+    /// The edge only fixes the order. The later step still happens if the earlier one does not.
     OrderOnly,
 }
 
 impl Graph {
-    /// The steps that this node can do now: its own, without predecessors and not blocked.
+    /// The steps that `node` can begin now: they are on that node, have no predecessors and are not blocked.
     pub fn ready<'a>(&'a self, node: &NodeId) -> impl Iterator<Item = &'a Step> {
         let node = node.clone();
         self.index.values().filter_map(move |vertex| {
             let step = &self.graph[*vertex].step;
-            let is_own = step.key.node == node && !matches!(step.kind, StepKind::Fence { .. });
-            (is_own && self.is_ready(*vertex)).then_some(step)
+            let is_local_step = step.key.node == node && !matches!(step.kind, StepKind::Fence { .. });
+            (is_local_step && self.is_ready(*vertex)).then_some(step)
         })
     }
 
-    /// The operations that this node must announce: its own steps that wait for nothing else, together with such steps
-    /// of other nodes.
+    /// The clone operations that `node` must announce, so that the replicas are notified. These are its steps that wait
+    /// only for their announcement. Each comes grouped with the same operation on other nodes.
     pub fn to_announce(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
         let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
-        for vertex in self.index.values().filter(|vertex| self.graph[**vertex].is_unannounced && self.is_free(**vertex))
+        for vertex in
+            self.index.values().filter(|vertex| self.graph[**vertex].is_unannounced && self.is_unobstructed(**vertex))
         {
             let step = &self.graph[*vertex].step;
             if let Some(operation) = step.kind.operation() {
@@ -281,7 +287,7 @@ impl Graph {
     }
 
     /// The direct predecessors of this step.
-    pub fn waiting_for(&self, step: &Step) -> Vec<&Step> {
+    pub fn predecessors_of(&self, step: &Step) -> Vec<&Step> {
         let Some(vertex) = self.index.get(&(step.kind.clone(), step.key.clone())) else { return Vec::new() };
         self.graph.predecessors(*vertex).map(|(vertex, _)| &self.graph[vertex].step).collect()
     }
@@ -312,7 +318,7 @@ impl Graph {
     /// The steps that do not happen in this plan: blocked steps, and the steps that must come after them.
     ///
     /// A step that only waits for a node to be proven off does happen.
-    pub fn blocked_with_followers(&self) -> BTreeSet<StepIdx> {
+    pub fn transitively_blocked_steps(&self) -> BTreeSet<StepIdx> {
         let mut blocked: BTreeSet<StepIdx> =
             self.graph.vertices().filter(|vertex| self.graph[*vertex].is_permanently_blocked()).collect();
         if blocked.is_empty() {
@@ -326,13 +332,13 @@ impl Graph {
                 required_successors.entry(before).or_default().push(after);
             }
         }
-        // For each entry of `any_of`: how many of its alternatives may still happen.
+        // For each step with alternative predecessors, count how many of the alternatives may still happen.
         let mut alternatives_left: Vec<usize> =
-            self.any_of.iter().map(|(_, alternatives)| alternatives.len()).collect();
-        let mut sets_by_step: BTreeMap<StepIdx, Vec<usize>> = BTreeMap::new();
-        for (set_index, (_, alternatives)) in self.any_of.iter().enumerate() {
+            self.alternative_predecessors.iter().map(|(_, alternatives)| alternatives.len()).collect();
+        let mut alternative_lists_by_step: BTreeMap<StepIdx, Vec<usize>> = BTreeMap::new();
+        for (list_index, (_, alternatives)) in self.alternative_predecessors.iter().enumerate() {
             for before in alternatives {
-                sets_by_step.entry(*before).or_default().push(set_index);
+                alternative_lists_by_step.entry(*before).or_default().push(list_index);
             }
         }
         let mut queue: Vec<StepIdx> = blocked.iter().copied().collect();
@@ -342,10 +348,10 @@ impl Graph {
                     queue.push(*after);
                 }
             }
-            for set_index in sets_by_step.get(&vertex).into_iter().flatten() {
-                alternatives_left[*set_index] -= 1;
-                let after = self.any_of[*set_index].0;
-                if alternatives_left[*set_index] == 0 && blocked.insert(after) {
+            for list_index in alternative_lists_by_step.get(&vertex).into_iter().flatten() {
+                alternatives_left[*list_index] -= 1;
+                let after = self.alternative_predecessors[*list_index].0;
+                if alternatives_left[*list_index] == 0 && blocked.insert(after) {
                     queue.push(after);
                 }
             }
@@ -355,13 +361,13 @@ impl Graph {
 
     /// Instances that should start and will not: their start is blocked, or must come after a blocked step.
     pub fn stuck(&self) -> BTreeSet<InstanceId> {
-        let steps = self.blocked_with_followers().into_iter().map(|vertex| &self.graph[vertex].step);
+        let steps = self.transitively_blocked_steps().into_iter().map(|vertex| &self.graph[vertex].step);
         steps.filter(|step| step.kind == StepKind::Start).map(|step| step.key.instance.clone()).collect()
     }
 
-    /// What can be done without a new plan: the ready steps first, then wave by wave the steps that become ready when
-    /// all waves before are done. Nothing follows a migration, a reload or a fencing here, because only the next plan
-    /// knows what they lead to.
+    /// Groups the steps that need no new plan into waves. The first wave holds the steps that are ready now. Each later
+    /// wave becomes ready when the earlier waves are done. No step follows a migration, a reload or a fencing, because
+    /// only the next plan knows their result.
     pub fn waves(&self) -> Vec<Vec<Step>> {
         let mut predecessors_left: BTreeMap<StepIdx, usize> = BTreeMap::new();
         let mut successors: BTreeMap<StepIdx, Vec<StepIdx>> = BTreeMap::new();
@@ -402,11 +408,12 @@ impl Graph {
 
     /// Whether a step can be done now.
     pub fn is_ready(&self, vertex: StepIdx) -> bool {
-        !self.graph[vertex].is_unannounced && self.is_free(vertex)
+        !self.graph[vertex].is_unannounced && self.is_unobstructed(vertex)
     }
 
-    /// Whether a step waits for nothing but, at most, its announcement.
-    pub fn is_free(&self, vertex: StepIdx) -> bool {
+    /// Whether a step has neither a blocker nor a predecessor. It may still need its announcement to the clone's
+    /// replicas.
+    pub fn is_unobstructed(&self, vertex: StepIdx) -> bool {
         self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
     }
 

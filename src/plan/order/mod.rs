@@ -1,8 +1,8 @@
 //! `order`: which actions are missing, and which comes before which.
 //!
-//! Input: spec and committed state. Output: a [`Graph`]. The stages: what happens to each claim (`intents`) → steps
-//! → edges: within one instance, limits, probes and fencing, order constraints, ordered clones, serialised pairs,
-//! notices → verdicts.
+//! Input: spec and committed state. Output: a [`Graph`]. First `intents` decides what happens to each claim, and
+//! `steps` turns that into steps. Then the edges are added: within one instance, for clone limits, probes and fencing,
+//! for order constraints, and for notifications. Last, each instance gets a verdict.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
 //! every mandatory predecessor that is going to start, and is blocked if one neither runs nor is going to.
@@ -33,27 +33,28 @@ use hafen_state::{ClaimKey, State};
 
 /// Computes the actions that lead from what runs to the committed assignment. Every node runs this.
 pub fn order(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), Notices::Plan)
+    build_graph(&PlanContext::new(spec, state), NoticeMode::Plan)
 }
 
-/// Like [`order`], but without notices to other copies of a clone. For predictions, and for a node that acts alone.
+/// Like [`order`], but without the steps that notify the replicas of a clone. Used for predictions, and by a node that
+/// acts without the cluster.
 pub fn order_without_notices(spec: &Spec, state: &State) -> Graph {
-    build_graph(&PlanContext::new(spec, state), Notices::Omit)
+    build_graph(&PlanContext::new(spec, state), NoticeMode::Omit)
 }
 
-/// Like [`order_without_notices`], for an input that is indexed already.
+/// Like [`order_without_notices`], but takes a [`PlanContext`] that the caller has already built.
 pub fn order_with_context(ctx: &PlanContext<'_>) -> Graph {
-    build_graph(ctx, Notices::Omit)
+    build_graph(ctx, NoticeMode::Omit)
 }
 
-/// Whether the copies of clones with `notify` are notified of operations.
+/// Whether the replicas of clones with `notify` are notified of operations.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Notices {
+enum NoticeMode {
     Plan,
     Omit,
 }
 
-fn build_graph(ctx: &PlanContext<'_>, notices: Notices) -> Graph {
+fn build_graph(ctx: &PlanContext<'_>, notices: NoticeMode) -> Graph {
     let orderings = order_edges(ctx);
     let intents = decide_intents(ctx, &orderings);
     let mut builder = StepGraphBuilder {
@@ -81,7 +82,7 @@ fn build_graph(ctx: &PlanContext<'_>, notices: Notices) -> Graph {
         builder.collect_serialize_edges(ordering, &mut soft_edges);
     }
     builder.add_soft_edges(&soft_edges);
-    if notices == Notices::Plan {
+    if notices == NoticeMode::Plan {
         builder.add_notice_edges();
     }
     builder.graph.graph.dedup_edges();
@@ -155,12 +156,12 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Records why a step cannot be done. The first obstacle is kept.
+    /// Records why a step cannot be done. If there are several reasons, the first one wins.
     fn block_step(&mut self, step: StepIdx, verdict: Verdict) {
         let vertex = &mut self.graph.graph[step];
         if !vertex.is_running {
             match &vertex.blocker {
-                // Any other obstacle is more informative than a limit of this version.
+                // `NotInThisVersion` may be replaced, because any other reason tells the operator more.
                 None | Some(Verdict::Blocked(Reason::NotInThisVersion { .. })) => vertex.blocker = Some(verdict),
                 Some(_) => {}
             }

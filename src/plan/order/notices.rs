@@ -1,11 +1,12 @@
-//! Clones with `notify`: the other copies are notified before an operation, and after it.
+//! Plans the notifications for clones with `notify`: the replicas are notified before and after an operation.
 //!
-//! Input: the announced operations of the state. Output: a step for every copy that has not answered a notice yet, an
-//! edge from it to the steps that wait for that answer, and a mark on steps that nobody has announced yet.
+//! Input: the notices in the state, each of which announces one operation. Output: a step for every replica that has
+//! not answered a notice yet, and edges from it to the steps that wait for the answer. Steps that nobody has announced
+//! yet are marked.
 //!
-//! A step that its node has begun is never delayed. As in Pacemaker, the notices after an operation come before the
-//! next announcement for the same resource, and starts and promotions do not overlap: a copy that starts could not
-//! learn which one is promoted. An operation that is already announced does not wait for other notices.
+//! A step that its node has begun is never delayed. As in Pacemaker, the notifications after an operation come before
+//! the next announcement for the same resource. Starts and promotions do not overlap, because a starting replica could
+//! not learn which replica is promoted. An operation that is already announced does not wait for other notices.
 
 use crate::index::StepIdx;
 use crate::order::StepGraphBuilder;
@@ -17,24 +18,25 @@ use std::collections::BTreeMap;
 impl StepGraphBuilder<'_, '_> {
     pub(super) fn add_notice_edges(&mut self) {
         let state = self.ctx.state;
-        let mut notifies_by_resource: BTreeMap<&ResourceId, bool> = BTreeMap::new();
-        let mut announced: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
+        let mut has_notify_by_resource: BTreeMap<&ResourceId, bool> = BTreeMap::new();
+        let mut notice_by_operation: BTreeMap<(ActionKind, &ClaimKey), Epoch> = BTreeMap::new();
         for (notice_id, notice) in &state.notices {
-            let pending = notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
-            for (key, _) in pending {
-                announced.entry((notice.operation, key)).or_insert(*notice_id);
+            let pending_members =
+                notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
+            for (key, _) in pending_members {
+                notice_by_operation.entry((notice.operation, key)).or_insert(*notice_id);
             }
         }
         let mut steps_by_notice: BTreeMap<_, Vec<StepIdx>> = BTreeMap::new();
         for step in &self.instance_steps {
             let Some(operation) = step.kind.operation() else { continue };
             let resource = &self.intents.instances[step.instance].id.resource;
-            let notifies = *notifies_by_resource.entry(resource).or_insert_with(|| state.has_notify(resource));
+            let has_notify = *has_notify_by_resource.entry(resource).or_insert_with(|| state.has_notify(resource));
             let vertex = &mut self.graph.graph[step.vertex];
-            if vertex.is_running || !notifies {
+            if vertex.is_running || !has_notify {
                 continue;
             }
-            let notice = announced.get(&(operation, &vertex.step.key)).copied();
+            let notice = notice_by_operation.get(&(operation, &vertex.step.key)).copied();
             vertex.is_unannounced = notice.is_none();
             // Announced steps wait for their own notice. The others wait for notices of earlier operations.
             steps_by_notice.entry((resource.clone(), notice)).or_default().push(step.vertex);
@@ -50,16 +52,17 @@ impl StepGraphBuilder<'_, '_> {
                 _ => None,
             };
             if let Some((first, then)) = conflicting_kinds {
-                let pending = notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
+                let pending_members =
+                    notice.members.iter().filter(|(_, member)| matches!(member, NoticeProgress::Pending(_)));
                 let announced_steps =
-                    pending.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
-                // A step that waits for more than its own notice could wait for the conflicting step, which would
-                // deadlock.
-                let free_steps: Vec<StepIdx> =
-                    announced_steps.copied().filter(|step| self.graph.is_free(*step)).collect();
+                    pending_members.filter_map(|(key, _)| self.graph.index.get(&(first.clone(), key.clone())));
+                // Wait only for announced steps that have no other predecessor. Such a predecessor could be the
+                // conflicting start or promotion itself, which would deadlock.
+                let unobstructed_steps: Vec<StepIdx> =
+                    announced_steps.copied().filter(|step| self.graph.is_unobstructed(*step)).collect();
                 for &step in steps_by_notice.get(&(notice.resource.clone(), None)).into_iter().flatten() {
                     if self.graph.graph[step].step.kind == then {
-                        for &first in &free_steps {
+                        for &first in &unobstructed_steps {
                             self.add_required_edge(first, step);
                         }
                     }

@@ -1,7 +1,5 @@
-//! Resources that are not in git any more stop in their own order, and their replacements wait for them.
-//!
-//! Input: the claims of resources that are not in the spec. Output: edges, and blocks if no step stops the old
-//! resource.
+//! Orders the stops of orphans: resources that still have claims but were removed from git. A resource that replaces an
+//! orphan waits for the orphan's stop.
 
 use crate::Verdict;
 use crate::index::{ResourceIdx, StepIdx};
@@ -12,22 +10,22 @@ use hafen_model::{AgentRef, Reason};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
-    /// Makes the new resource wait until the old one has stopped after a rename, which is a removal and an addition.
-    /// The probes of the new resource wait too, because they would find the old one.
+    /// After a rename, makes the resource under the new name wait until it has stopped under the old name. Its probes
+    /// wait too, because they would find the old instance running.
     pub(super) fn add_rename_edges(&mut self) {
         let ctx = self.ctx;
         if ctx.orphan_claims.is_empty() {
             return;
         }
-        let mut by_agent: BTreeMap<&AgentRef, Vec<ResourceIdx>> = BTreeMap::new();
+        let mut resources_by_agent: BTreeMap<&AgentRef, Vec<ResourceIdx>> = BTreeMap::new();
         for (resource, resource_info) in ctx.resources.iter_enumerated() {
-            by_agent.entry(&resource_info.spec.agent).or_default().push(resource);
+            resources_by_agent.entry(&resource_info.spec.agent).or_default().push(resource);
         }
         for live_claim in &ctx.orphan_claims {
             let Some(claimed_definition) = ctx.state.definitions.get(&live_claim.claim.definition) else { continue };
 
             let mut waiting_steps: Vec<StepIdx> = Vec::new();
-            for &resource in by_agent.get(&claimed_definition.resource.agent).into_iter().flatten() {
+            for &resource in resources_by_agent.get(&claimed_definition.resource.agent).into_iter().flatten() {
                 if !ctx.spec.is_same_service(&claimed_definition.resource, ctx.resources[resource].spec) {
                     continue;
                 }
@@ -45,8 +43,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Resources that are not in git any more stop in the reverse of the order in which they started. Orders of
-    /// different commits may contradict each other, so these edges are soft: no stop may wait forever.
+    /// Edges that stop removed resources in the reverse of their start order. They may have started under different
+    /// commits with contradictory orders. So the edges are soft: one that would close a cycle is dropped.
     pub(super) fn orphan_stop_edges(&self) -> Vec<SoftEdge> {
         let mut soft_edges = Vec::new();
         if self.ctx.orphan_claims.is_empty() {

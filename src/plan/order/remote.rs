@@ -1,7 +1,8 @@
 //! Orders the steps on a remote node and the steps of the connection over which it is reached.
 //!
 //! Input: the steps. Output: edges. Starts on the node wait for the connection. Stops on the node come before the stop
-//! of the connection. If everything on a guest ends with its container, its steps come after the stop of the container.
+//! of the connection. If a Pacemaker guest node is reset by stopping its container, the steps on the guest node come
+//! after that stop.
 
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
@@ -16,7 +17,7 @@ impl StepGraphBuilder<'_, '_> {
         for step in self.instance_steps.clone() {
             let Some(access) = self.ctx.nodes[step.node].remote_access else { continue };
             let is_start_or_promote = matches!(step.kind, StepKind::Start | StepKind::Promote);
-            if access.is_reset
+            if access.is_container_reset
                 && !is_start_or_promote
                 && let Some(container) = access.container
             {
@@ -43,7 +44,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Orders a step on a guest after the end of its container, which stops or is fenced with its host.
+    /// Makes a step on a Pacemaker guest node wait until the node's container has stopped, or the container's host is
+    /// fenced.
     fn wait_for_container_stop(&mut self, container: ResourceIdx, step: StepIdx) {
         for stop in self.steps_of(container).into_iter().filter(|container_step| container_step.kind == StepKind::Stop)
         {

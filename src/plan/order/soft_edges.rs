@@ -1,5 +1,5 @@
-//! Adds edges that must not form a cycle. Two serialised steps may run in either order. Old commits may put stops in
-//! contradictory orders, and then no stop may wait forever.
+//! Adds soft edges: edges that are reversed or dropped if they would form a cycle. They come from `Serialize` orders,
+//! whose steps may run in either order, and from removed resources, whose stop orders may contradict each other.
 //!
 //! Input: the graph so far, and the [`SoftEdge`]s. Output: an edge for each of them, reversed or left out if it
 //! contradicts the rest. The module sorts all steps so that every existing edge is kept, and as many soft edges as it
@@ -15,7 +15,7 @@ pub(super) struct SoftEdge {
     pub before: StepIdx,
     pub after: StepIdx,
     pub strength: EdgeStrength,
-    /// If the edge is not possible, add the opposite one; if false, add none.
+    /// What to do if the edge would form a cycle. True: add the opposite edge. False: add no edge.
     pub is_reversible: bool,
 }
 
@@ -54,28 +54,28 @@ impl StepGraphBuilder<'_, '_> {
             soft_successors[edge.before].push(edge.after);
         }
 
-        let mut ready: BTreeSet<_> = graph
+        let mut ready_vertices: BTreeSet<_> = graph
             .vertices()
             .filter(|vertex| hard_in_degree[*vertex] == 0)
             .map(|vertex| ReadyVertex::new(graph, vertex, soft_in_degree[vertex]))
             .collect();
         let mut ranks = IndexVec::filled(usize::MAX, vertex_count);
         let mut next_rank = 0;
-        while let Some(ReadyVertex { vertex, .. }) = ready.pop_first() {
+        while let Some(ReadyVertex { vertex, .. }) = ready_vertices.pop_first() {
             ranks[vertex] = next_rank;
             next_rank += 1;
             for &after in &soft_successors[vertex] {
-                let remaining = &mut soft_in_degree[after];
-                let was_ready = ready.remove(&ReadyVertex::new(graph, after, *remaining));
-                *remaining -= 1;
+                let remaining_soft_edges = &mut soft_in_degree[after];
+                let was_ready = ready_vertices.remove(&ReadyVertex::new(graph, after, *remaining_soft_edges));
+                *remaining_soft_edges -= 1;
                 if was_ready {
-                    ready.insert(ReadyVertex::new(graph, after, *remaining));
+                    ready_vertices.insert(ReadyVertex::new(graph, after, *remaining_soft_edges));
                 }
             }
             for &after in &hard_successors[vertex] {
                 hard_in_degree[after] -= 1;
                 if hard_in_degree[after] == 0 {
-                    ready.insert(ReadyVertex::new(graph, after, soft_in_degree[after]));
+                    ready_vertices.insert(ReadyVertex::new(graph, after, soft_in_degree[after]));
                 }
             }
         }
@@ -83,16 +83,17 @@ impl StepGraphBuilder<'_, '_> {
     }
 }
 
-/// A vertex whose required predecessors are all ranked. The one to rank next sorts first.
+/// A vertex in the topological sort whose required predecessors all have a rank. The vertex that gets the next rank
+/// sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct ReadyVertex {
     has_soft_predecessors: bool,
-    is_pending: bool,
+    has_not_begun: bool,
     vertex: StepIdx,
 }
 
 impl ReadyVertex {
     fn new(graph: &StepGraph, vertex: StepIdx, soft_in_degree: usize) -> Self {
-        Self { has_soft_predecessors: soft_in_degree > 0, is_pending: !graph[vertex].is_running, vertex }
+        Self { has_soft_predecessors: soft_in_degree > 0, has_not_begun: !graph[vertex].is_running, vertex }
     }
 }

@@ -56,17 +56,18 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Adds the steps of an instance that stays: what it has begun, a reload, or a change of its role.
+    /// Adds the steps of an instance that stays on its node: an operation that is under way, a reload, or a change of
+    /// role.
     fn add_steps_to_stay(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
         let is_promoted = live_claim.claim.role == Role::Promoted;
         let phase = live_claim.claim.phase;
         let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
-        // The definition changed, but the agent can take the change over with a reload. Plan nothing else until that is
-        // done.
+        // If the definition changed and the instance still stays, its agent can apply the change with a reload. Plan
+        // nothing else until the reload is done.
         let is_definition_changed =
             intent.resource.is_some_and(|resource| !self.ctx.has_current_definition(resource, live_claim.claim));
-        // Changed files wait for a change of the role, which may be a failover.
+        // Reload changed files only when no promotion or demotion is pending, because that may be an urgent failover.
         let must_reload_files = is_promoted == intent.wants_promoted()
             && intent.resource.is_some_and(|resource| self.ctx.must_reload_files(resource, live_claim));
         if phase == Phase::Reloading || (phase == Phase::Running && (is_definition_changed || must_reload_files)) {
@@ -88,7 +89,8 @@ impl StepGraphBuilder<'_, '_> {
         } else if phase == Phase::Promoting || (is_promoted && phase == Phase::Running) {
             self.add_step(StepKind::Demote, instance, live_claim.node, demote_reason, false);
         }
-        // The instance is demoted because something that it needs goes away. Promote it again once that is back.
+        // The instance is demoted only because a resource that it requires is stopping. Promote it again once that
+        // resource is back.
         let must_repromote = intent.demote_reason.is_some()
             && intent.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted);
         if must_repromote {
@@ -141,12 +143,12 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     fn must_demote_before_stop(&self, claim: &Claim) -> bool {
-        // The stop ends a failed claim anyway, so demote first only if the instance still runs.
+        // Demote only an instance that still runs. For a dead instance, the stop alone ends the claim.
         let still_runs = claim
             .failure
             .as_ref()
             .is_none_or(|failure| failure.action == ActionKind::Monitor && failure.kind != FailureKind::Died);
-        // The demotion of a systemd unit would be a restart, just before its stop.
+        // A systemd unit is demoted by restarting it. That is pointless just before a stop.
         let claimed_definition = self.ctx.state.definitions.get(&claim.definition);
         let is_systemd_unit =
             claimed_definition.is_some_and(|definition| matches!(definition.resource.agent, AgentRef::Systemd { .. }));
@@ -155,7 +157,8 @@ impl StepGraphBuilder<'_, '_> {
             && (!is_systemd_unit || self.ctx.quirks.has(Quirk::IgnoresStartDefinition))
     }
 
-    /// The failure to report while a failed cleanup after a migration waits for its next try.
+    /// The reason why a stop is blocked, if the stop cleans up after a migration, has failed, and is waiting for its
+    /// retry.
     fn pending_cleanup_failure(&self, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let state = self.ctx.state;
         let record = state.history.get(live_claim.key).filter(|record| record.last_action == ActionKind::Stop)?;
@@ -175,8 +178,8 @@ impl StepGraphBuilder<'_, '_> {
         claims.any(|(live_claim, _)| live_claim.node == node && live_claim.claim.phase == Phase::MigratingFrom)
     }
 
-    /// Plans a live migration. If the target may not run the instance by now, plans nothing: the leader will choose
-    /// another node.
+    /// Adds the two steps of a live migration. Adds nothing if the target node has been banned since the assignment,
+    /// because the leader will then choose another node.
     fn add_migration_steps(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>, reason: &Reason) {
         let intent = &self.intents.instances[instance];
         let Some(resource) = intent.resource else { return };
@@ -187,21 +190,21 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Plans the next step for one end of a migration that is under way.
+    /// Adds the next step on the source or the target node of a migration that is under way.
     fn continue_migration(&mut self, instance: InstanceIdx, live_claim: &LiveClaim<'_>) {
         let intent = &self.intents.instances[instance];
         let reason = intent.assigned.map_or(Reason::InPlace, |(_, assigned)| assigned.reason.clone());
         match live_claim.claim.phase {
             Phase::MigratingTo => self.add_step(StepKind::MigrateTo, instance, live_claim.node, reason, true),
             Phase::MigratingFrom => {
-                let has_left = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
-                self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left);
+                let has_left_source = intent.claims.iter().any(|(other, _)| other.claim.phase == Phase::Migrated);
+                self.add_step(StepKind::MigrateFrom, instance, live_claim.node, reason, has_left_source);
                 let source = intent.claims.iter().map(|(other, _)| other.node).find(|node| *node != live_claim.node);
-                if !has_left && let Some(node) = source {
+                if !has_left_source && let Some(node) = source {
                     self.wait_for_source(instance, StepKind::MigrateFrom, live_claim.node, node, None);
                 }
             }
-            // The source waits for the target.
+            // The source node has finished its part and waits for the target node.
             Phase::Migrated => {}
             Phase::Starting
             | Phase::Running
@@ -236,7 +239,7 @@ impl StepGraphBuilder<'_, '_> {
     /// Adds the start on the assigned node, and the promotion there, unless the instance already runs.
     fn add_start_steps(&mut self, instance: InstanceIdx) {
         let intent = &self.intents.instances[instance];
-        // In a preview, plan a stop and a start; `transition` combines them into a migration.
+        // A preview of Pacemaker's plan uses a stop and a start instead, which `transition` combines into a migration.
         if intent.migrates_live && !self.ctx.quirks.has(Quirk::MigrationAsMove) {
             return;
         }
@@ -276,8 +279,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Whether the node may not run the resource by now. The assignment is then outdated, and the leader will make a
-    /// new one.
+    /// Whether `node` has become unavailable or banned for the resource. An assignment to it is then outdated, and the
+    /// leader will make a new one.
     fn is_banned(&self, resource: ResourceIdx, node: NodeIdx) -> bool {
         let mut is_banned = !self.ctx.nodes[node].is_available();
         visit_score_parts(self.ctx, resource, &mut |scored_node, delta, source| {

@@ -10,7 +10,8 @@ use hafen_model::{InstanceId, Reason};
 use std::collections::BTreeMap;
 
 impl StepGraphBuilder<'_, '_> {
-    /// Gives each instance the verdict of its most advanced step, or else that of its claims.
+    /// Gives each instance a verdict. It comes from the step that is closest to being done or, without steps, from the
+    /// instance's claims.
     pub(super) fn set_verdicts(&mut self) {
         let mut verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
         for intent in &self.intents.instances {
@@ -45,7 +46,8 @@ impl StepGraphBuilder<'_, '_> {
         self.graph.verdicts = verdicts;
     }
 
-    /// Why an instance is assigned but has neither a claim nor a step: its assignment is about to change.
+    /// The verdict for an instance that is assigned but has neither a claim nor a step. Unless it is unmanaged, its
+    /// assignment is outdated and about to change.
     fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> Verdict {
         let node_info = &self.ctx.nodes[node];
         let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
@@ -61,7 +63,8 @@ impl StepGraphBuilder<'_, '_> {
     }
 }
 
-/// Sorts the verdicts of one instance's steps. A step that can be done now says most about the instance.
+/// Ranks the verdicts of one instance's steps; the lowest rank becomes the verdict of the instance. A step that can be
+/// done now ranks lowest.
 fn verdict_rank(verdict: &Verdict) -> u8 {
     match verdict {
         Verdict::Act => 0,

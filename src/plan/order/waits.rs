@@ -1,4 +1,4 @@
-//! What starts and promotions wait for besides order constraints: limits on copies, probe results, fencing.
+//! What starts and promotions wait for besides order constraints: limits on replicas, probe results, fencing.
 //!
 //! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
 //! step of this plan ends the wait.
@@ -15,7 +15,8 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{FenceWhen, Reason, Requires};
 
 impl StepGraphBuilder<'_, '_> {
-    /// Makes a copy wait for the stop or demotion of another one if a limit allows no more copies.
+    /// Makes the start or promotion of a replica wait for the stop or demotion of another replica, if the clone's
+    /// limits allow no additional one.
     pub(super) fn add_limit_edges(&mut self) {
         let ctx = self.ctx;
         for resource in ctx.resources.indexes() {
@@ -29,7 +30,7 @@ impl StepGraphBuilder<'_, '_> {
             let stops: Vec<InstanceStep> = steps.iter().filter(|step| step.kind == StepKind::Stop).cloned().collect();
             let demotions: Vec<InstanceStep> = steps.iter().filter(|step| self.ends_promotion(step)).cloned().collect();
             for later in steps {
-                let (predecessors, on_all_nodes) = match later.kind {
+                let (predecessors, waits_for_all_nodes) = match later.kind {
                     StepKind::Start => {
                         (&stops, is_at_instance_limit && self.intents.instances[later.instance].claims.is_empty())
                     }
@@ -43,7 +44,8 @@ impl StepGraphBuilder<'_, '_> {
                     | StepKind::MigrateFrom
                     | StepKind::Notify { .. } => continue,
                 };
-                let predecessors = if on_all_nodes { predecessors } else { steps_on_node(predecessors, later.node) };
+                let predecessors =
+                    if waits_for_all_nodes { predecessors } else { steps_on_node(predecessors, later.node) };
                 for earlier in predecessors.iter().filter(|earlier| earlier.instance != later.instance) {
                     self.add_required_edge(earlier.vertex, later.vertex);
                 }
@@ -51,15 +53,15 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Whether a step stops or demotes a copy that may be promoted.
+    /// Whether a step stops or demotes a replica that may be promoted.
     fn ends_promotion(&self, step: &InstanceStep) -> bool {
         let mut claims = self.intents.instances[step.instance].claims.iter();
         matches!(step.kind, StepKind::Stop | StepKind::Demote)
             && claims.any(|(live_claim, _)| live_claim.node == step.node && live_claim.claim.may_be_promoted())
     }
 
-    /// Whether the claims leave no room for another instance. An instance that started before its resource became
-    /// a clone must stop before any copy starts.
+    /// Whether a resource already has as many claims as it may have instances. Also true if an instance started before
+    /// the resource became a clone, because it must stop before any replica starts.
     fn at_instance_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let Some(clone) = resource_info.clone else { return true };
@@ -68,7 +70,7 @@ impl StepGraphBuilder<'_, '_> {
         predates_clone || resource_info.claims.len() >= self.ctx.clones[clone].max_instances
     }
 
-    /// Whether the limit of promoted copies may be reached already.
+    /// Whether the limit of promoted replicas may be reached already.
     fn at_promoted_limit(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.ctx.resources[resource];
         let promotable = resource_info.clone.and_then(|clone| self.ctx.clones[clone].spec.promotable);
@@ -85,8 +87,8 @@ impl StepGraphBuilder<'_, '_> {
         for resource in ctx.resources.indexes() {
             let mut starts = self.steps_of(resource);
             starts.retain(|step| {
-                let brings_up = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
-                brings_up && !self.graph.graph[step.vertex].is_running
+                let activates_instance = matches!(step.kind, StepKind::Start | StepKind::Promote | StepKind::MigrateTo);
+                activates_instance && !self.graph.graph[step.vertex].is_running
             });
             if starts.is_empty() {
                 continue;
@@ -128,7 +130,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Makes starts wait for claims that no step of this graph ends.
+    /// Makes starts wait for conflicting claims that no step ends: those on unclean nodes, and those that the planner
+    /// leaves alone. Also blocks starts that lack the quorum, fencing or a supported feature.
     pub(super) fn wait_for_claims(&mut self, resource: ResourceIdx, starts: &[InstanceStep]) {
         let ctx = self.ctx;
         let intents = self.intents;
@@ -139,19 +142,19 @@ impl StepGraphBuilder<'_, '_> {
         let claims = intents.by_resource[resource]
             .iter()
             .flat_map(|instance| intents.instances[*instance].claims.iter().map(move |claim| (*instance, claim)));
-        let lasting_claims: Vec<(InstanceIdx, &(LiveClaim<'_>, ClaimDisposition))> = claims
+        let unstoppable_claims: Vec<(InstanceIdx, &(LiveClaim<'_>, ClaimDisposition))> = claims
             .filter(|(_, (_, disposition))| {
                 matches!(disposition, ClaimDisposition::AwaitEvidence | ClaimDisposition::LeaveAlone(_))
             })
             .collect();
         let unfenced_reason = self.unfenced_node_reason(resource);
-        let is_frozen = ctx.is_frozen(resource);
+        let is_frozen_by_quorum_loss = ctx.is_frozen_by_quorum_loss(resource);
         for start in starts {
             // An instance that holds a claim is already counted in the limit.
             let has_claim = !intents.instances[start.instance].claims.is_empty();
-            for (other_instance, (live_claim, disposition)) in &lasting_claims {
+            for (other_instance, (live_claim, disposition)) in &unstoppable_claims {
                 let is_own_claim = *other_instance == start.instance && live_claim.node == start.node;
-                let is_in_the_way = match start.kind {
+                let claim_blocks_step = match start.kind {
                     StepKind::Start => {
                         *other_instance == start.instance
                             || (is_at_instance_limit && !has_claim)
@@ -167,7 +170,7 @@ impl StepGraphBuilder<'_, '_> {
                     | StepKind::MigrateFrom
                     | StepKind::Notify { .. } => false,
                 };
-                if is_own_claim || !is_in_the_way {
+                if is_own_claim || !claim_blocks_step {
                     continue;
                 }
                 match disposition {
@@ -185,7 +188,7 @@ impl StepGraphBuilder<'_, '_> {
                 .claims
                 .iter()
                 .any(|(live_claim, _)| !ctx.nodes[live_claim.node].is_unclean());
-            if is_frozen && (start.kind == StepKind::Promote || !is_active) {
+            if is_frozen_by_quorum_loss && (start.kind == StepKind::Promote || !is_active) {
                 self.block_step(start.vertex, Verdict::Blocked(Reason::NoQuorum));
             }
             let bundle_feature = clone_info
@@ -197,8 +200,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Why a resource that requires fencing cannot start: with `when: Always` every lost node must be proven off first,
-    /// whatever ran there, and for one node this is impossible.
+    /// Why a resource that requires fencing cannot start. With `fencing.when: Always`, every lost node must be proven
+    /// off first, whatever ran there. Returns the reason if that is impossible for some node.
     pub(super) fn unfenced_node_reason(&self, resource: ResourceIdx) -> Option<Reason> {
         let fencing = &self.ctx.spec.cluster.fencing;
         let requires_fencing =
@@ -235,7 +238,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 }
 
-/// The actions on one node, from a list in order of node.
+/// The steps on one node. `steps` must be sorted by node.
 fn steps_on_node(steps: &[InstanceStep], node: NodeIdx) -> &[InstanceStep] {
     let start = steps.partition_point(|step| step.node < node);
     let count = steps[start..].partition_point(|step| step.node == node);

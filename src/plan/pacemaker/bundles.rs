@@ -5,12 +5,13 @@ use crate::place::context::PlanContext;
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::Score;
 
-/// How much a container prefers a cluster node to a remote node, from which its connection cannot be made.
+/// The score penalty for placing a bundle's container on a remote node. A remote node cannot host the connection into
+/// the container.
 const REMOTE_HOST_PENALTY: i64 = 10_000;
 
 impl Placer<'_, '_> {
-    /// Reserves a node for the connection of a replica even if its container has no node. Nothing starts there, but the
-    /// node counts as that much fuller, as in Pacemaker.
+    /// Counts a connection against some node's load for each bundle replica that has no node. Nothing starts there, but
+    /// Pacemaker counts the load in the same way.
     pub fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
         let Some(connection) = self.ctx.clones[clone].connection else { return };
         for number in 0..self.ctx.clones[clone].max_instances as u32 {
@@ -18,13 +19,13 @@ impl Placer<'_, '_> {
                 continue;
             }
             if let Some(node) = self.connection_node_for(connection, number) {
-                self.account_instance(connection, node);
+                self.add_to_node_load(connection, node);
             }
         }
     }
 
-    /// The cluster node that connects to a container on a remote node: the one that is connected already, else one with
-    /// few instances.
+    /// Chooses the cluster node that runs the connection to a container on a remote node. It prefers the node that
+    /// already runs the connection, otherwise a node with few instances.
     pub fn connection_node_for(&self, connection: ResourceIdx, number: u32) -> Option<NodeIdx> {
         let ctx = self.ctx;
         for live_claim in ctx.claims_of(connection, Some(number)) {

@@ -1,4 +1,5 @@
-//! Names instances for output. Parts of bundles get the names that people know; connections of guests are left out.
+//! Names instances for output. Parts of bundles get the names that Pacemaker uses. The connections of guest nodes are
+//! left out.
 //!
 //! Input: the spec, instances. Output: [`InstanceDisplay`]. In placements, a replica `NAME-N` is on its host, in the
 //! role of the resource that runs inside. In actions, the resource inside is on the node `NAME-N`. Only the resource
@@ -9,17 +10,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 /// How an instance appears in output.
 pub struct InstanceDisplay {
-    /// Its name in actions.
+    /// The instance's name in the list of actions.
     pub action_name: String,
-    /// Its name in placements; None: it is left out there.
+    /// The instance's name in the list of placements. None: the instance is left out of that list.
     pub placement_name: Option<String>,
-    /// The node inside the container, if the instance runs there.
+    /// The guest node inside a bundle's container, if the instance runs there.
     pub inner_node: Option<NodeId>,
-    /// The instance has a role of its own.
+    /// Whether a role is shown for the instance. In a bundle, only the resource inside the container has one.
     pub has_role: bool,
 }
 
-/// What is needed to name the instances of one spec.
+/// Lookup tables that give the instances of one spec their Pacemaker names.
 pub struct DisplayNames<'a> {
     bundle_parts: BTreeMap<ResourceId, (&'a ResourceId, &'a Bundle, BundlePart)>,
     guest_connections: BTreeSet<&'a ResourceId>,
@@ -36,28 +37,28 @@ impl<'a> DisplayNames<'a> {
         Self { bundle_parts: bundle_parts.collect(), guest_connections: guest_connections.collect() }
     }
 
-    /// `is_unique`: the instance belongs to a globally unique clone, so its number is shown.
-    pub fn display_of(&self, id: &InstanceId, is_unique: bool) -> InstanceDisplay {
-        let plain_name = if is_unique { id.to_string() } else { id.resource.to_string() };
+    /// How an instance appears in output. The replica number is shown only if `is_globally_unique` is true.
+    pub fn display_of(&self, id: &InstanceId, is_globally_unique: bool) -> InstanceDisplay {
+        let plain_name = if is_globally_unique { id.to_string() } else { id.resource.to_string() };
         let Some((&(name, bundle, part), number)) = self.bundle_parts.get(&id.resource).zip(id.number) else {
             let placement_name =
                 if self.guest_connections.contains(&id.resource) { None } else { Some(plain_name.clone()) };
             return InstanceDisplay { action_name: plain_name, placement_name, inner_node: None, has_role: true };
         };
         let inner_node_name = bundle.pacemaker_name(name, BundlePart::Connection, number);
-        let has_inner = bundle.resource.is_some() && bundle.is_reachable();
+        let has_inner_resource = bundle.resource.is_some() && bundle.is_reachable();
         let part_name = bundle.pacemaker_name(name, part, number);
         let placement_name = match part {
             BundlePart::Inner => Some(inner_node_name.clone()),
-            BundlePart::Container if !has_inner => Some(part_name.clone()),
+            BundlePart::Container if !has_inner_resource => Some(part_name.clone()),
             BundlePart::Container | BundlePart::Address | BundlePart::Connection => None,
         };
-        let is_inner = part == BundlePart::Inner;
+        let is_inner_resource = part == BundlePart::Inner;
         InstanceDisplay {
             action_name: part_name,
             placement_name,
-            inner_node: if is_inner { Some(NodeId::new(inner_node_name)) } else { None },
-            has_role: is_inner,
+            inner_node: if is_inner_resource { Some(NodeId::new(inner_node_name)) } else { None },
+            has_role: is_inner_resource,
         }
     }
 }

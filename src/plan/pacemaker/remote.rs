@@ -1,5 +1,5 @@
-//! Classifies nodes that exist only as long as a resource runs: remote nodes, and guests, which run inside another
-//! resource.
+//! Classifies nodes that exist only as long as a resource runs: Pacemaker's remote nodes and guest nodes. A guest node
+//! ("guest" in this module) runs inside another resource, its container.
 //!
 //! Input: the [`PlanContext`] with everything else classified. Output: for each such node its class, whether it may be
 //! given instances, and whether it must be reset; also the resources that must restart because something inside them
@@ -41,43 +41,44 @@ const RECONNECT_INTERVAL_PARAM: &str = "reconnect_interval";
 pub struct RemoteAccess {
     /// The connection resource; None: it is not in the spec any more.
     pub connection: Option<ResourceIdx>,
-    /// The resource that a guest runs inside.
+    /// For a Pacemaker guest node: the container resource that it runs inside.
     pub container: Option<ResourceIdx>,
-    /// The guest's container has stopped or will stop, and so has everything on the guest.
-    pub is_reset: bool,
+    /// Whether the guest node's container has stopped or will stop, which ends everything on the guest node.
+    pub is_container_reset: bool,
 }
 
 /// What is known of a remote node before anything is placed.
 struct RemoteStatus {
     node: NodeIdx,
     access: RemoteAccess,
-    /// Its connection runs without a failure. For a guest, so does its container.
+    /// Whether the node's connection resource runs without a failure. For a guest node, its container must do so too.
     is_connected: bool,
-    /// A managed resource has a claim there.
+    /// Whether a managed resource has a claim on the node.
     has_claims: bool,
-    /// It may still run resources, but cannot be reached to find out.
+    /// Whether the node is unreachable while it may still run resources.
     is_lost: bool,
-    /// Its last boot was proven off.
+    /// Whether the node's last boot was proven off.
     is_proven_off: bool,
 }
 
 /// Classifies the nodes that are reached through a resource.
 pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
     mark_containers_to_restart(ctx);
-    let remotes: Vec<NodeIdx> = ctx.nodes.indexes().filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
-    if remotes.is_empty() {
+    let remote_nodes: Vec<NodeIdx> =
+        ctx.nodes.indexes().filter(|node| ctx.nodes[*node].remote_access.is_some()).collect();
+    if remote_nodes.is_empty() {
         return;
     }
     if ctx.state.is_from_live_cluster() {
         // In a running cluster hafen cannot start anything on remote nodes.
-        for node in remotes {
+        for node in remote_nodes {
             ctx.nodes[node].unavailability.get_or_insert(UnavailableReason::Unconnected);
         }
         return;
     }
     let has_claims = nodes_with_claims(ctx);
     let statuses: Vec<RemoteStatus> =
-        remotes.into_iter().filter_map(|node| remote_status(ctx, node, has_claims[node])).collect();
+        remote_nodes.into_iter().filter_map(|node| remote_status(ctx, node, has_claims[node])).collect();
     for status in &statuses {
         apply_failures(ctx, status);
         let node_info = &mut ctx.nodes[status.node];
@@ -85,8 +86,8 @@ pub fn classify_remote_nodes(ctx: &mut PlanContext<'_>) {
             node_info.unavailability = Some(UnavailableReason::Unconnected);
         }
     }
-    let connection_runs = connections_that_will_run(ctx, &statuses);
-    for (status, will_connect) in statuses.iter().zip(connection_runs) {
+    let will_connect_flags = connections_that_will_run(ctx, &statuses);
+    for (status, will_connect) in statuses.iter().zip(will_connect_flags) {
         set_availability(ctx, status, will_connect);
     }
     let nodes = &ctx.nodes;
@@ -102,8 +103,8 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
     for clone in &ctx.clones {
         let container = clone.connection.and_then(|connection| ctx.resources[connection].container);
         let Some((container, inner_resource)) = container.zip(clone.inner_resource) else { continue };
-        // Failures that require fencing. The node to fence is the one inside the container, so the container restarts
-        // instead.
+        // Find the replicas whose inner resource has a failure that requires fencing. The node to fence is the guest
+        // node inside the container, so the container restarts instead.
 
         let instance_numbers: Vec<Option<u32>> = ctx.resources[inner_resource]
             .claims
@@ -128,14 +129,14 @@ fn mark_containers_to_restart(ctx: &mut PlanContext<'_>) {
 /// Nodes on which a managed resource has a claim.
 fn nodes_with_claims(ctx: &PlanContext<'_>) -> IndexVec<NodeIdx, bool> {
     let mut has_claims = IndexVec::filled(false, ctx.nodes.len());
-    let managed = ctx.resources.iter().filter(|resource_info| resource_info.is_managed);
-    for live_claim in managed.flat_map(|resource_info| &resource_info.claims).chain(&ctx.orphan_claims) {
+    let managed_resources = ctx.resources.iter().filter(|resource_info| resource_info.is_managed);
+    for live_claim in managed_resources.flat_map(|resource_info| &resource_info.claims).chain(&ctx.orphan_claims) {
         has_claims[live_claim.node] = true;
     }
     has_claims
 }
 
-/// None: the node is not remote, or was never admitted.
+/// Collects what is known about a remote node. None: the node is not remote, or has no entry in the state.
 fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Option<RemoteStatus> {
     let node_info = &ctx.nodes[node];
     let access = node_info.remote_access?;
@@ -165,12 +166,13 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
         let is_ending = container_info.claims.iter().any(|live_claim| {
             live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
         });
-        status.access.is_reset = container_info.is_managed
+        status.access.is_container_reset = container_info.is_managed
             && (is_ending || must_restart || (has_claims && !status.is_connected) || has_fencing_failure);
     } else {
         status.is_proven_off = node_state.fenced_boots.contains(&node_state.incarnation.boot);
         status.has_claims = has_claims && !status.is_proven_off;
-        let connection_broke = own_failures(ctx, connection).any(|failure| has_claims || is_disconnect(failure));
+        let connection_broke =
+            failures_on_clean_nodes(ctx, connection).any(|failure| has_claims || is_disconnect(failure));
         // Without fencing, the only remedy is to connect again.
         status.is_lost = connection_info.is_managed
             && !status.is_proven_off
@@ -184,8 +186,9 @@ fn is_healthy(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> bool {
     live_claim.claim.failure.is_none() && !ctx.nodes[live_claim.node].is_unclean()
 }
 
-/// The failures of a resource, without those on lost nodes, which the loss of the node has caused.
-fn own_failures<'a>(ctx: &PlanContext<'a>, resource: ResourceIdx) -> impl Iterator<Item = &'a ClaimFailure> {
+/// The failures of a resource on clean nodes. Failures on unclean nodes are left out, because the loss of the node
+/// caused them.
+fn failures_on_clean_nodes<'a>(ctx: &PlanContext<'a>, resource: ResourceIdx) -> impl Iterator<Item = &'a ClaimFailure> {
     let claims = ctx.resources[resource].claims.iter().filter(|live_claim| !ctx.nodes[live_claim.node].is_unclean());
     claims.filter_map(|live_claim| live_claim.claim.failure.as_ref())
 }
@@ -201,7 +204,7 @@ fn apply_failures(ctx: &mut PlanContext<'_>, status: &RemoteStatus) {
     ctx.nodes[status.node].remote_access = Some(status.access);
     // Do not reconnect to a node that is being shut down.
     let is_shutting_down = ctx.nodes[status.node].evacuating_override() == Some(&OverrideKind::Shutdown);
-    if status.access.is_reset
+    if status.access.is_container_reset
         && let Some(container) = status.access.container
     {
         ctx.resources[container].instances_to_restart.push(None);
@@ -237,14 +240,14 @@ fn will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool {
     let ctx = placer.ctx;
     let has_failed =
         ctx.resources[connection].claims.first().is_some_and(|live_claim| live_claim.claim.failure.is_some());
-    // A pinned copy may have failed, or may be on a lost node.
+    // A pinned replica may have failed, or may be on a lost node.
     placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| {
         instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_pinned && has_failed)
     })
 }
 
 /// Whether a remote node may still run resources, and cannot be reached to find out.
-fn stays_lost(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connect: bool) -> bool {
+fn remains_unreachable(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connect: bool) -> bool {
     let Some(connection) = status.access.connection else { return false };
     if status.access.container.is_some() {
         return false;
@@ -256,22 +259,22 @@ fn stays_lost(ctx: &PlanContext<'_>, status: &RemoteStatus, will_connect: bool) 
         return false;
     }
     let connection_info = &ctx.resources[connection];
-    let has_failed = connection_info.is_managed && own_failures(ctx, connection).next().is_some();
-    let has_unprobed = !connection_info.claims.is_empty()
+    let has_failed = connection_info.is_managed && failures_on_clean_nodes(ctx, connection).next().is_some();
+    let has_unprobed_resources = !connection_info.claims.is_empty()
         && ctx.resources.iter().any(|resource_info| {
             resource_info.is_managed
                 && !resource_info.needs_cluster_node
                 && resource_info.unprobed_nodes.contains(&status.node)
         });
-    status.has_claims || has_failed || has_unprobed
+    status.has_claims || has_failed || has_unprobed_resources
 }
 
 fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_connect: bool) {
     let depends_on_connection =
         matches!(ctx.nodes[status.node].unavailability, Some(UnavailableReason::Unconnected) | None);
-    let availability = if stays_lost(ctx, status, will_connect) {
+    let availability = if remains_unreachable(ctx, status, will_connect) {
         NodeAvailability::Suspect
-    } else if will_connect || status.is_connected || (status.access.is_reset && status.has_claims) {
+    } else if will_connect || status.is_connected || (status.access.is_container_reset && status.has_claims) {
         NodeAvailability::Online
     } else {
         NodeAvailability::Absent
@@ -294,19 +297,20 @@ fn set_availability(ctx: &mut PlanContext<'_>, status: &RemoteStatus, will_conne
 }
 
 impl PlanContext<'_> {
-    /// Guests that are proven off by the stop of their container.
-    pub fn reset_guests(&self) -> impl Iterator<Item = NodeIdx> {
+    /// The Pacemaker guest nodes that this plan proves off by stopping their container or fencing its host.
+    pub fn guest_nodes_being_reset(&self) -> impl Iterator<Item = NodeIdx> {
         self.nodes.indexes().filter(|node| {
             let Some(access) = self.nodes[*node].remote_access else { return false };
             let container_claims = access.container.into_iter().flat_map(|container| &self.resources[container].claims);
             let mut hosts = container_claims.map(|live_claim| &self.nodes[live_claim.node]);
-            access.is_reset && hosts.all(|host| !host.is_unclean() || host.fence_method == FenceMethod::Device)
+            access.is_container_reset
+                && hosts.all(|host| !host.is_unclean() || host.fence_method == FenceMethod::Device)
         })
     }
 
-    /// Replicas of bundles in which everything has ended, or will end, with the container. Each is named by the node
-    /// inside it.
-    pub fn reset_replicas(&self) -> Vec<NodeId> {
+    /// The bundle replicas whose container has stopped or will stop, which ends everything inside. Each is identified
+    /// by the name of the guest node inside its container.
+    pub fn bundle_replicas_being_reset(&self) -> Vec<NodeId> {
         let mut reset_nodes = Vec::new();
         for clone_info in &self.clones {
             let (Some((name, bundle)), Some(connection), Some(inner_resource)) =
@@ -342,9 +346,9 @@ impl PlanContext<'_> {
 
     /// Whether restarting the container resolves a failure for which the claim's node would otherwise be fenced.
     pub fn is_fixed_by_container_restart(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
-        let is_inner =
+        let is_inner_resource =
             self.resources[resource].clone.is_some_and(|clone| self.clones[clone].inner_resource == Some(resource));
-        is_inner || self.nodes[live_claim.node].remote_access.is_some_and(|access| access.is_reset)
+        is_inner_resource || self.nodes[live_claim.node].remote_access.is_some_and(|access| access.is_container_reset)
     }
 
     /// Whether this instance must restart because something inside it failed.

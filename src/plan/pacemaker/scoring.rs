@@ -12,7 +12,7 @@ use crate::place::placer::preferences::{ColocationWalk, PreferenceUse};
 use crate::place::placer::primaries::{ColocationFilter, ColocationPass};
 use hafen_model::{ResourceId, Score, Spec};
 
-/// Sorts the colocations of each unit into the order in which Pacemaker applies them.
+/// Sorts the colocations of each placement unit into the order in which Pacemaker applies them.
 pub fn sort_colocations_by_name(
     ctx: &PlanContext<'_>,
     colocations: &IndexVec<ColocationIdx, ColocationEdge<'_>>,
@@ -28,7 +28,7 @@ pub fn sort_colocations_by_name(
     for edges in dependant_edges {
         edges.sort_by_key(|edge| {
             let colocation = &colocations[*edge];
-            // What depends on a whole group counts after what depends on its first member.
+            // Colocations with a whole group apply after colocations with only its first member.
             let names @ [_, (primary_kind, _)] = name_sort_key(ctx, colocation);
             (colocation.priority_sort_key(ctx), primary_kind == ResourceKind::Group, names)
         });
@@ -44,7 +44,7 @@ enum ResourceKind {
     Primitive,
 }
 
-/// The kind and the name of the dependant, then those of the primary.
+/// The sort key of a colocation: the kind and name of its dependant, then the kind and name of its primary.
 fn name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
     let names = match edge.name.and_then(|name| ctx.spec.colocations.get(name)) {
         Some(colocation) => [&colocation.resource.resource, &colocation.with.resource],
@@ -69,7 +69,9 @@ fn resource_kind(spec: &Spec, name: &ResourceId) -> ResourceKind {
     }
 }
 
-/// For Pacemaker, strength does not matter, but the later members of a group come before advisory colocations.
+/// The order in which Pacemaker applies the colocations of a placement unit. Usually there is a single pass, whatever
+/// their strength. For the first member of a group, the preferences of the later members apply before advisory
+/// colocations.
 pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'static [ColocationPass] {
     if let PlacementUnit::Primitive(resource) = ctx.units[unit]
         && ctx.resources[resource].position_in_group == 0
@@ -83,25 +85,27 @@ pub fn colocation_passes_by_kind(ctx: &PlanContext<'_>, unit: UnitIdx) -> &'stat
     &[ColocationPass { primaries: ColocationFilter::All, dependants: ColocationFilter::All }]
 }
 
-/// Whether Pacemaker lets a colocation of the promoted role decide where the copies run. It avoids nodes where a copy
-/// could not be promoted, if it has the choice.
+/// Whether Pacemaker lets a colocation of the promoted role also decide where the replicas run. If it has the choice,
+/// Pacemaker avoids nodes where a replica could not be promoted.
 pub fn promotion_colocation_affects_placement(ctx: &PlanContext<'_>, colocation: &ColocationEdge<'_>) -> bool {
     let primary_is_clone =
         matches!(ctx.units[colocation.primary], PlacementUnit::Clone(clone) if ctx.clones[clone].bundle.is_none());
     colocation.score < Score::ZERO || (colocation.score.is_infinite() && primary_is_clone)
 }
 
-/// Rounds a scaled score. Of a score too small to survive that, Pacemaker keeps only whether the colocation attracts.
+/// Multiplies a score by `factor` and rounds as Pacemaker does. If a non-zero score would round to zero, the result is
+/// 1 or -1, with the sign of `factor`.
 pub fn round_scaled_score(score: Score, factor: f64) -> Score {
     let rounded = (factor * f64::from(score.value())).round();
     if score != Score::ZERO && rounded == 0.0 { Score::new(factor.signum() as i64) } else { Score::new(rounded as i64) }
 }
 
 impl Placer<'_, '_> {
-    /// What each copy of a cloned primary adds to its dependant's scores. None: the primary counts as a whole.
+    /// What each replica of a colocation's cloned primary adds to the dependant's node scores. None: the replicas do
+    /// not count separately.
     ///
-    /// The copies count in the order in which they were placed. A copy without a node counts against every node. For an
-    /// interleaved clone, only the copy on its best node counts.
+    /// The replicas count in the order in which they were placed. A replica without a node lowers the score of every
+    /// node. If the dependant is an interleaved clone, only the replica on its best node counts.
     pub fn per_instance_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Option<Vec<NodeScores>> {
         let ctx = self.ctx;
         let PlacementUnit::Clone(primary) = ctx.units[colocation.primary] else { return None };
@@ -117,38 +121,39 @@ impl Placer<'_, '_> {
         } else if colocation.score > Score::ZERO {
             unplaced_count = ctx.clones[primary].max_instances.saturating_sub(nodes.len());
         }
-        let mut shares = Vec::new();
+        let mut deltas_per_replica = Vec::new();
         for node in nodes {
             let mut deltas = ctx.zero_scores();
             deltas[node] = colocation.score;
-            shares.push(deltas);
+            deltas_per_replica.push(deltas);
         }
         for _ in 0..unplaced_count {
-            shares.push(NodeScores::filled(-colocation.score, ctx.nodes.len()));
+            deltas_per_replica.push(NodeScores::filled(-colocation.score, ctx.nodes.len()));
         }
-        Some(shares)
+        Some(deltas_per_replica)
     }
 
-    /// What attracts the promoted role to each node: the positive preferences of the dependants.
-    pub fn promotion_attraction(&self, unit: UnitIdx) -> NodeScores {
-        let mut attraction = self.ctx.zero_scores();
+    /// What the resources that are colocated with a clone add to its promotion score on each node. Only their positive
+    /// preferences count.
+    pub fn promotion_scores_from_dependants(&self, unit: UnitIdx) -> NodeScores {
+        let mut promotion_scores = self.ctx.zero_scores();
         for &edge in &self.dependant_edges[unit] {
             let colocation = &self.colocations[edge];
-            if !self.passes_preferences(colocation) {
+            if !self.counts_dependant_preferences(colocation) {
                 continue;
             }
             let mut preferences = self.ctx.zero_scores();
             let mut walk = ColocationWalk::new(unit);
             self.add_preferences(PreferenceUse::Ranking, colocation, colocation.factor(), &mut preferences, &mut walk);
-            for (sum, preference) in attraction.iter_mut().zip(preferences) {
+            for (sum, preference) in promotion_scores.iter_mut().zip(preferences) {
                 *sum += preference.max(Score::ZERO);
             }
         }
-        attraction
+        promotion_scores
     }
 
-    /// Applies the colocations again for one more copy, because for Pacemaker a colocation that would leave no free
-    /// node does not count.
+    /// Applies the colocations again before the next replica is placed. Pacemaker ignores a colocation that would ban
+    /// all free nodes, and the free nodes change with each replica.
     pub fn rescore_free_nodes(&mut self, unit: UnitIdx, free_node_scores: NodeScores) -> NodeScores {
         let trace = self.trace.take();
         let mut scores = self.combined_scores(unit, free_node_scores);
@@ -161,8 +166,9 @@ impl Placer<'_, '_> {
         scores
     }
 
-    /// An interleaved clone that must stay apart from another clone avoids the same node with all its copies.
-    pub fn avoids_single_instance(&self, unit: UnitIdx) -> bool {
+    /// Whether `unit` is an interleaved clone that must stay apart from another clone. In Pacemaker all its replicas
+    /// then avoid the same single node.
+    pub fn is_interleaved_and_anti_colocated(&self, unit: UnitIdx) -> bool {
         let units = &self.ctx.units;
         let mut colocations = self.primary_edges[unit].iter().map(|edge| &self.colocations[*edge]);
         matches!(units[unit], PlacementUnit::Clone(clone) if self.ctx.clones[clone].spec.interleave)
@@ -173,23 +179,29 @@ impl Placer<'_, '_> {
             })
     }
 
-    /// Takes the promotion scores of these nodes out again. For Pacemaker, a node that runs a copy attracts no other.
-    pub fn remove_attraction(&self, clone: CloneIdx, nodes: impl Iterator<Item = NodeIdx>, scores: &mut NodeScores) {
-        let mut attraction = self.ctx.zero_scores();
-        self.add_promotion_scores(clone, &mut attraction);
+    /// Subtracts from `scores` the promotion scores that were added for `nodes`. In Pacemaker, the promotion score of a
+    /// node that already runs a replica attracts no other replica.
+    pub fn subtract_promotion_scores(
+        &self,
+        clone: CloneIdx,
+        nodes: impl Iterator<Item = NodeIdx>,
+        scores: &mut NodeScores,
+    ) {
+        let mut promotion_scores = self.ctx.zero_scores();
+        self.add_promotion_scores(clone, &mut promotion_scores);
         for node in nodes {
-            if !attraction[node].is_infinite() {
-                scores[node] += -attraction[node];
+            if !promotion_scores[node].is_infinite() {
+                scores[node] += -promotion_scores[node];
             }
         }
     }
 
-    /// What a colocation of the promoted role adds for Pacemaker if it attracts.
+    /// What a positive colocation of the promoted role adds to a replica's promotion score, with Pacemaker's scoring.
     ///
-    /// Where the primary runs counts only if the colocation is mandatory, or if there are fewer copies than nodes.
-    /// Otherwise it counts how well the node suits the primary. Pacemaker promotes even a copy to which its agent gave
-    /// no score; only a preview does the same.
-    pub fn attraction_to_primary(
+    /// The node of the colocation's primary counts only if the colocation is mandatory, or if there are fewer replicas
+    /// than nodes. For an advisory colocation, the primary's own score for `node` counts too. Pacemaker promotes even a
+    /// replica without a promotion score from its agent; hafen does that only in a preview.
+    pub fn promotion_colocation_score(
         &self,
         colocation: &ColocationEdge<'_>,
         node: NodeIdx,
@@ -212,7 +224,8 @@ impl Placer<'_, '_> {
         if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
     }
 
-    /// How well a node suits the primary, scaled by the colocation. Later members of a group count in full.
+    /// The score that a colocation's primary gives to `node`, scaled by the colocation. If the primary is a group, the
+    /// scores of its later members are added unscaled.
     fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
         let ctx = self.ctx;
         let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {

@@ -1,4 +1,5 @@
-//! Sorts the entries of a plan so that they could be done one after the other.
+//! Sorts the entries of a plan so that they could be done one after the other. An entry is a fencing or an action, such
+//! as a move.
 //!
 //! Input: the graph of steps, and which steps belong to which entry. Output: a [`SequencedEntry`] for each entry.
 //!
@@ -12,23 +13,25 @@ use petgraph::algo::kosaraju_scc;
 use petgraph::graph::{DiGraph, NodeIndex};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// One entry of a plan, and the entries directly before it.
+/// One entry of a plan (a fencing or an action), and the entries that must come directly before it. Entries are
+/// identified by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SequencedEntry {
     pub entry: usize,
     pub after: BTreeSet<usize>,
 }
 
-/// The entries below `entry_count` in a possible order. Steps without an entry only connect others.
+/// Sorts the entries `0..entry_count` of a plan into an order in which they could be done. A step that belongs to no
+/// entry still passes on the dependencies between other steps.
 pub fn sequence_entries(
     graph: &StepGraph,
     entry_count: usize,
-    entry_of: &BTreeMap<StepIdx, usize>,
+    entry_by_step: &BTreeMap<StepIdx, usize>,
 ) -> Vec<SequencedEntry> {
     let step_count = graph.vertices().count();
     let edges: Vec<(StepIdx, StepIdx)> = graph.edges().collect();
-    // Every step without an entry gets a number of its own.
-    let entry_of_step = |vertex: StepIdx| entry_of.get(&vertex).copied().unwrap_or(entry_count + vertex.index());
+    // A step that belongs to no entry becomes a temporary entry, with an index from `entry_count` up.
+    let entry_of_step = |vertex: StepIdx| entry_by_step.get(&vertex).copied().unwrap_or(entry_count + vertex.index());
     let step_ranks = vertex_ranks(step_count, edges.iter().map(|(before, after)| (before.index(), after.index())));
     let mut last_step_ranks = vec![0; entry_count + step_count];
     for vertex in graph.vertices() {
@@ -59,12 +62,12 @@ pub fn sequence_entries(
         .collect()
 }
 
-/// The place of a vertex among all others. Vertices that wait for each other have the same rank.
+/// The position of a vertex in a topological order. Vertices in the same cycle have the same rank.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct VertexRank {
-    /// The length of the longest chain before it.
+    /// The length of the longest chain of predecessors.
     chain_length: usize,
-    /// The smallest of the vertices that wait for each other.
+    /// The lowest vertex index in this vertex's strongly connected component. It breaks ties.
     lowest_vertex: usize,
 }
 
@@ -77,7 +80,7 @@ fn vertex_ranks(vertex_count: usize, edges: impl Iterator<Item = (usize, usize)>
         graph.add_edge(NodeIndex::new(before), NodeIndex::new(after), ());
     }
     let mut ranks: Vec<Option<VertexRank>> = vec![None; vertex_count];
-    // petgraph returns the last ones first.
+    // petgraph returns the components in reverse topological order.
     for component in kosaraju_scc(&graph).into_iter().rev() {
         let incoming = component.iter().flat_map(|vertex| graph.neighbors_directed(*vertex, Direction::Incoming));
         let chain_length =
@@ -96,7 +99,7 @@ mod tests {
     use crate::testing::TestCluster;
     use crate::transition;
 
-    /// The entries in their order: `z, a after z`.
+    /// The plan's entries in order, as text such as `z, a after z`.
     fn sequence_text(w: &TestCluster) -> String {
         let outcome = transition(&w.spec, &w.state);
         let name_of = |entry: usize| match entry.checked_sub(outcome.fenced.len()) {

@@ -1,15 +1,15 @@
-//! `transition`: one plan from beginning to end, in the terms of people and of other planners.
+//! `transition`: a preview of one complete plan, in the terms in which Pacemaker reports a transition.
 //!
 //! Input: spec and state. Output: a [`TransitionOutcome`]: what runs where once the plan has run without failures, the
 //! actions, the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into
 //! a move. The serialised form serves to compare planners of Pacemaker clusters.
 //!
-//! It computes one [`assign`](crate::assign()), treats it as committed, and computes one order. Then it takes
-//! every step that is not blocked and does not wait for a blocked one. A step that waits for a probe or a fencing of
-//! the same plan is not blocked.
+//! It computes one [`assign`](crate::assign()), treats it as committed, and computes one order. Then it takes every
+//! step that is not blocked and does not wait for a blocked one. A step that waits for a probe or a fencing of the same
+//! plan is not blocked.
 //!
-//! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan
-//! would take are missing.
+//! Unlike [`predict`](crate::predict()) it does not plan again from the result, so steps that only the next plan would
+//! take are missing.
 
 use crate::index::{IndexVec, ResourceIdx, StepIdx};
 use crate::order::graph::{Graph, StepKind};
@@ -33,24 +33,26 @@ const UNFENCED_ATTRIBUTE: &str = "#node-unfenced";
 /// The result of a plan, and the actions that lead to it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct TransitionOutcome {
-    /// By primitive and node: the roles in which it is active. The names of anonymous clones' copies contain no number.
+    /// By primitive and node: the roles in which it is active. The names of anonymous clones' replicas contain no
+    /// number.
     pub placement: BTreeMap<String, BTreeMap<NodeId, NodeRoles>>,
     pub actions: Vec<TransitionAction>,
     /// Nodes that this plan powers off or reboots.
     pub fenced: Vec<NodeId>,
-    /// Nodes that this plan switches on.
+    /// Nodes that this plan unfences.
     pub unfenced: Vec<NodeId>,
-    /// A possible order. Entries are numbered through `fenced` and then `actions`.
+    /// An order in which the fencings and actions could be done. The entry indexes count first through `fenced`, then
+    /// through `actions`.
     #[serde(skip)]
     pub sequence: Vec<SequencedEntry>,
-    /// By action: why its first step is planned.
+    /// For each entry of `actions`: why its first step is planned.
     #[serde(skip)]
     pub reasons: Vec<Option<Reason>>,
     #[serde(skip)]
     pub assignment: Assignment,
 }
 
-/// The role of the only copy on a node, or the roles of several copies.
+/// The role of the only replica on a node, or the roles of several replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum NodeRoles {
@@ -75,7 +77,7 @@ pub struct TransitionAction {
     pub resource: String,
     pub from: Option<NodeId>,
     pub to: Option<NodeId>,
-    /// Only for promotable clones.
+    /// The role before the action. Set only for promotable clones.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub from_role: Option<Role>,
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -113,7 +115,7 @@ pub enum TransitionOp {
     Recover,
     /// Stopped and started on one node.
     Restart,
-    /// Takes over changed parameters while it runs.
+    /// Applies changed parameters without a restart.
     Reload,
     /// Promoted where it runs, or started and promoted if it ran nowhere.
     Promote,
@@ -127,22 +129,23 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
     let mut ctx = PlanContext::new(spec, state);
     ctx.quirks = Quirks::for_preview(spec);
     let assignment = assign_with_context(&ctx);
-    // Only the assignment changes, and the rest of a state is large.
+    // Commit into a state that holds only the assignment. Nothing else changes, and cloning the whole state would be
+    // expensive.
     let mut committed_state =
         State { assignment: state.assignment.clone(), index: state.index, now_ms: state.now_ms, ..State::default() };
     assignment.commit(&mut committed_state);
     let ctx = ctx.with_assignment(&committed_state.assignment);
     let mut fenced = nodes_to_fence(&ctx, &assignment.placements);
-    fenced.extend(ctx.reset_guests().map(|node| ctx.nodes[node].id.clone()));
-    fenced.extend(ctx.reset_replicas());
+    fenced.extend(ctx.guest_nodes_being_reset().map(|node| ctx.nodes[node].id.clone()));
+    fenced.extend(ctx.bundle_replicas_being_reset());
     let graph = order_with_context(&ctx);
-    let blocked = graph.blocked_with_followers();
+    let blocked = graph.transitively_blocked_steps();
     let requirements = start_requirements(&ctx);
     let mut plan = TransitionPlan { ctx: &ctx, requirements, fenced: &fenced, instances: BTreeMap::new() };
     for (key, claim) in &state.claims {
         plan.instances.entry(&key.instance).or_default().claims.push((key, claim));
     }
-    // The oldest claim counts as the place that an instance comes from.
+    // Sort the claims by age: the node of the oldest claim is reported as the node that the instance moves from.
     for instance in plan.instances.values_mut() {
         instance.claims.sort_by_key(|(_, claim)| claim.epoch);
     }
@@ -155,7 +158,7 @@ pub fn transition(spec: &Spec, state: &State) -> TransitionOutcome {
             is_blocked: blocked.contains(&vertex),
         };
         match step.kind {
-            // In a preview the graph has no such steps; `can_migrate` finds the live migrations.
+            // A preview plans no migration steps. `can_migrate` finds the live migrations among the moves instead.
             StepKind::MigrateTo | StepKind::MigrateFrom => {}
             StepKind::Probe | StepKind::Fence { .. } | StepKind::Notify { .. } => {}
             StepKind::Start | StepKind::Stop | StepKind::Promote | StepKind::Demote | StepKind::Reload => {
@@ -197,7 +200,7 @@ impl InstanceTransition<'_> {
     }
 
     /// Whether the step of this kind on this node is planned and not blocked.
-    fn performs(&self, kind: &StepKind, node: &NodeId) -> bool {
+    fn performs_step(&self, kind: &StepKind, node: &NodeId) -> bool {
         self.is_step_blocked(kind, node) == Some(false)
     }
 
@@ -222,11 +225,11 @@ impl InstanceTransition<'_> {
     }
 
     fn performs_stop(&self) -> bool {
-        self.claims.iter().any(|(key, _)| self.performs(&StepKind::Stop, &key.node))
+        self.claims.iter().any(|(key, _)| self.performs_step(&StepKind::Stop, &key.node))
     }
 
-    /// Whether the stop of a claim belongs to an earlier plan, as that of the source of a finished migration does.
-    fn is_earlier_stop(&self, claim: &Claim) -> bool {
+    /// Whether an earlier plan already began to stop this claim, as on the source node of a finished migration.
+    fn is_stop_from_earlier_plan(&self, claim: &Claim) -> bool {
         claim.phase == Phase::Stopping && self.claims.len() > 1
     }
 
@@ -240,10 +243,10 @@ impl TransitionPlan<'_, '_> {
         let mut roles: BTreeMap<String, BTreeMap<NodeId, Vec<Role>>> = BTreeMap::new();
         let mut actions = Vec::new();
         let mut reasons = Vec::new();
-        let mut entry_of = self.fence_entries(graph);
+        let mut entry_by_step = self.fence_entries(graph);
         let names = DisplayNames::new(self.ctx.spec);
         for (id, instance) in &self.instances {
-            let display = names.display_of(id, self.is_unique(id));
+            let display = names.display_of(id, self.is_globally_unique(id));
             let is_promotable = self.is_promotable(id) && display.has_role;
             if let Some(name) = &display.placement_name {
                 for (node, role) in self.final_placements(instance, is_promotable) {
@@ -252,11 +255,11 @@ impl TransitionPlan<'_, '_> {
             }
             for action in self.actions(&display.action_name, is_promotable, instance) {
                 let steps: Vec<&PlannedStep<'_>> = instance.steps_of(&action).collect();
-                let Some(action) = for_display(action, &display) else { continue };
+                let Some(action) = action_for_display(action, &display) else { continue };
                 let entry = self.fenced.len() + actions.len();
                 if !action.blocked {
                     for step in &steps {
-                        entry_of.entry(step.vertex).or_insert(entry);
+                        entry_by_step.entry(step.vertex).or_insert(entry);
                     }
                 }
                 let first_step =
@@ -270,7 +273,7 @@ impl TransitionPlan<'_, '_> {
             placement.insert(name, nodes.into_iter().map(|(node, roles)| (node, NodeRoles::new(roles))).collect());
         }
         let unfenced = self.nodes_to_unfence();
-        let sequence = sequence_entries(&graph.graph, self.fenced.len() + actions.len(), &entry_of);
+        let sequence = sequence_entries(&graph.graph, self.fenced.len() + actions.len(), &entry_by_step);
         TransitionOutcome {
             placement,
             actions,
@@ -282,7 +285,7 @@ impl TransitionPlan<'_, '_> {
         }
     }
 
-    /// The steps that fence a node, with the node's number in `fenced`.
+    /// Maps each fencing step to the index of its node in `fenced`.
     fn fence_entries(&self, graph: &Graph) -> BTreeMap<StepIdx, usize> {
         let mut entries = BTreeMap::new();
         for (vertex, step) in graph.indexed_steps() {
@@ -310,7 +313,7 @@ impl TransitionPlan<'_, '_> {
         nodes
     }
 
-    fn is_unique(&self, id: &InstanceId) -> bool {
+    fn is_globally_unique(&self, id: &InstanceId) -> bool {
         let resource = self.ctx.resource_indexes.get(&id.resource);
         let clone = resource.and_then(|resource| self.ctx.resources[*resource].clone);
         clone.is_some_and(|clone| self.ctx.clones[clone].spec.globally_unique)
@@ -348,8 +351,8 @@ impl TransitionPlan<'_, '_> {
         placements
     }
 
-    /// Whether a promoted copy restarts only because of something it needs. Pacemaker leaves its promotion to the next
-    /// plan.
+    /// Whether a promoted replica restarts only because a resource that it requires does. Pacemaker then promotes it
+    /// again only in the next plan.
     fn promoted_by_next_plan(&self, instance: &InstanceTransition<'_>, node: &NodeId) -> bool {
         let ctx = self.ctx;
         if ctx.spec.cluster.scoring != Scoring::Pacemaker || self.fenced.contains(node) {
@@ -372,9 +375,9 @@ impl TransitionPlan<'_, '_> {
         current_role: Role,
         initial_role: Role,
     ) -> Role {
-        if instance.performs(&StepKind::Promote, node) {
+        if instance.performs_step(&StepKind::Promote, node) {
             Role::Promoted
-        } else if instance.performs(&StepKind::Demote, node) {
+        } else if instance.performs_step(&StepKind::Demote, node) {
             initial_role
         } else {
             current_role
@@ -386,10 +389,10 @@ impl TransitionPlan<'_, '_> {
         let node_info = self.ctx.node_indexes.get(&key.node).map(|node| &self.ctx.nodes[*node]);
         let ends_by_timeout =
             node_info.is_some_and(|node_info| node_info.is_unclean() && node_info.fence_method == FenceMethod::Timeout);
-        self.fenced.contains(&key.node) || ends_by_timeout || instance.performs(&StepKind::Stop, &key.node)
+        self.fenced.contains(&key.node) || ends_by_timeout || instance.performs_step(&StepKind::Stop, &key.node)
     }
 
-    /// A live migration that an earlier plan began and whose target is still right: from which node, to which node.
+    /// The source and target node of a live migration that an earlier plan began and that this plan lets finish.
     fn ongoing_migration<'i>(&self, instance: &'i InstanceTransition<'_>) -> Option<(&'i NodeId, &'i NodeId)> {
         let from = instance.key_in_phase(Phase::MigratingTo)?;
         let to = instance.key_in_phase(Phase::MigratingFrom)?;
@@ -406,7 +409,7 @@ impl TransitionPlan<'_, '_> {
         let Some(&target) = self.ctx.node_indexes.get(start.node) else { return false };
         let is_migratable = self.ctx.is_migratable(resource, claim, source, target)
             && !start.is_blocked
-            && instance.performs(&StepKind::Stop, &key.node);
+            && instance.performs_step(&StepKind::Stop, &key.node);
         if !is_migratable || visited.contains(&resource) {
             return is_migratable;
         }
@@ -430,10 +433,10 @@ impl TransitionPlan<'_, '_> {
         })
     }
 
-    /// The actions of one instance, under this name.
+    /// The actions of one instance. `name` is the resource name to show in them.
     fn actions(&self, name: &str, is_promotable: bool, instance: &InstanceTransition<'_>) -> Vec<TransitionAction> {
         let initial_role = if is_promotable { Role::Unpromoted } else { Role::Started };
-        let (ending_claims, lasting_claims): (Vec<_>, Vec<_>) =
+        let (ending_claims, remaining_claims): (Vec<_>, Vec<_>) =
             instance.claims.iter().copied().partition(|(key, _)| self.claim_ends(instance, key));
         let mut actions = Vec::new();
         let start = instance.planned_start();
@@ -444,8 +447,8 @@ impl TransitionPlan<'_, '_> {
         } else {
             for (key, claim) in ending_claims {
                 // An unmanaged instance goes down with its node, but that is not a stop action.
-                let is_shown = self.is_managed(&key.instance) || instance.performs(&StepKind::Stop, &key.node);
-                if is_shown && !instance.is_earlier_stop(claim) {
+                let is_shown = self.is_managed(&key.instance) || instance.performs_step(&StepKind::Stop, &key.node);
+                if is_shown && !instance.is_stop_from_earlier_plan(claim) {
                     let action = TransitionAction::new(TransitionOp::Stop, name, Some(&key.node), None);
                     actions.push(TransitionAction { from_role: Some(current_role_of(claim)), ..action });
                 }
@@ -459,7 +462,7 @@ impl TransitionPlan<'_, '_> {
         if let Some((from, to)) = self.ongoing_migration(instance) {
             actions.push(TransitionAction::new(TransitionOp::Migrate, name, Some(from), Some(to)));
         }
-        for (key, claim) in lasting_claims {
+        for (key, claim) in remaining_claims {
             if instance.is_step_blocked(&StepKind::Stop, &key.node) == Some(true) {
                 let action = TransitionAction::new(TransitionOp::Stop, name, Some(&key.node), None);
                 actions.push(TransitionAction { blocked: true, ..action });
@@ -490,7 +493,8 @@ impl TransitionPlan<'_, '_> {
         initial_role: Role,
     ) -> TransitionAction {
         // If the instance is active more than once, it comes from the node with the oldest claim.
-        let is_multiply_active = ending_claims.iter().filter(|(_, claim)| !instance.is_earlier_stop(claim)).count() > 1;
+        let is_multiply_active =
+            ending_claims.iter().filter(|(_, claim)| !instance.is_stop_from_earlier_plan(claim)).count() > 1;
         let source_claim = match ending_claims.iter().find(|(key, _)| &key.node == node) {
             Some(claim_on_target) if !is_multiply_active => Some(claim_on_target),
             Some(_) | None => ending_claims.first(),
@@ -517,7 +521,7 @@ impl TransitionPlan<'_, '_> {
 }
 
 /// Rewrites an action for output; None: the action is left out.
-fn for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Option<TransitionAction> {
+fn action_for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Option<TransitionAction> {
     if let Some(inner_node) = &display.inner_node {
         for node in [&mut action.from, &mut action.to].into_iter().flatten() {
             node.clone_from(inner_node);
@@ -540,11 +544,11 @@ fn for_display(mut action: TransitionAction, display: &InstanceDisplay) -> Optio
     Some(action)
 }
 
-/// What is done to an instance that goes on running.
+/// The promotion, demotion or reload of an instance that keeps running on its node, if one is planned.
 fn in_place_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim) -> Option<TransitionOp> {
     // A step that is already under way is not part of this plan.
-    let promotes = instance.performs(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
-    let demotes = instance.performs(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
+    let promotes = instance.performs_step(&StepKind::Promote, &key.node) && claim.phase != Phase::Promoting;
+    let demotes = instance.performs_step(&StepKind::Demote, &key.node) && claim.role == Role::Promoted;
     if demotes && promotes {
         Some(TransitionOp::Repromote)
     } else if demotes {
@@ -552,7 +556,7 @@ fn in_place_op(instance: &InstanceTransition<'_>, key: &ClaimKey, claim: &Claim)
     } else if promotes {
         Some(TransitionOp::Promote)
     } else {
-        instance.performs(&StepKind::Reload, &key.node).then_some(TransitionOp::Reload)
+        instance.performs_step(&StepKind::Reload, &key.node).then_some(TransitionOp::Reload)
     }
 }
 
@@ -571,14 +575,15 @@ fn current_role_of(claim: &Claim) -> Role {
     }
 }
 
-/// The resources that each resource needs to start, as far as they can keep it from migrating.
+/// For each resource: the required resources whose restart or move would keep it from migrating live.
 fn start_requirements(ctx: &PlanContext<'_>) -> IndexVec<ResourceIdx, Vec<ResourceIdx>> {
     let mut requirements: IndexVec<ResourceIdx, Vec<ResourceIdx>> = IndexVec::filled(Vec::new(), ctx.resources.len());
     let ordered_names: BTreeSet<&ResourceId> = ctx.spec.orders.values().map(|order| &order.then.resource).collect();
     for ordering in order_edges(ctx) {
         let then = &ctx.resources[ordering.then];
-        // What a group needs does not keep its members from migrating in Pacemaker.
-        let is_implied_by_group = then.group.is_some() && !ordering.is_direct && !ordered_names.contains(then.id);
+        // In Pacemaker, a resource that a whole group requires does not keep the group's members from migrating.
+        let is_implied_by_group =
+            then.group.is_some() && !ordering.is_between_named_primitives && !ordered_names.contains(then.id);
         let is_ignored = is_implied_by_group && ctx.spec.cluster.scoring == Scoring::Pacemaker;
         if ordering.then_action == OrderAction::Start && ordering.is_requirement() && !is_ignored {
             requirements[ordering.then].push(ordering.first);

@@ -2,9 +2,8 @@
 //!
 //! Input: spec and state. Output: an [`Assignment`]; its [`changes`](Assignment::changes) are what the leader proposes.
 //!
-//! Each step works on the result of the step before: classify and index ([`PlanContext`]) → score and place, roles
-//! included ([`Placer`]) → revoke placements with unmet requirements → replace indexes by names → decide fencing →
-//! verdicts.
+//! The steps, in order: index the input ([`PlanContext`]), choose nodes and roles ([`Placer`]), revoke placements with
+//! unmet requirements, convert indexes back to names, decide fencing, and give each instance a verdict.
 //!
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
@@ -18,18 +17,18 @@ use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
-use hafen_state::{AssignChange, AssignedPlacement, Assignment as Committed, Phase, State};
+use hafen_state::{AssignChange, AssignedPlacement, Assignment as CommittedPlacement, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What [`assign`] decided.
+/// The result of [`assign`]: the node and role of every instance, and the nodes to fence. It is not committed yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Assignment {
-    /// None: the instance runs nowhere; its verdict says why.
+    /// The node and role of each instance. None: the instance runs nowhere, and its entry in `verdicts` says why.
     pub placements: BTreeMap<InstanceId, Option<AssignedPlacement>>,
     /// Fencing attempts to start now.
     pub fence: Vec<FenceDecision>,
-    /// Silent nodes that must be proven off before something else can go on. The evidence may also come without an
-    /// attempt.
+    /// Suspect nodes that must be proven off before the plan can go on. The evidence need not come from a fencing
+    /// attempt: a reboot or an elapsed watchdog counts too.
     pub awaited: BTreeSet<NodeId>,
     pub verdicts: BTreeMap<InstanceId, Verdict>,
 }
@@ -39,7 +38,7 @@ pub fn assign(spec: &Spec, state: &State) -> Assignment {
     assign_with_context(&PlanContext::new(spec, state))
 }
 
-/// Like [`assign`], for an input that is indexed already.
+/// Like [`assign`], but takes a [`PlanContext`] that the caller has already built.
 pub fn assign_with_context(ctx: &PlanContext<'_>) -> Assignment {
     let orderings = order_edges(ctx);
     let placer = solve_placement(ctx, &orderings, None);
@@ -61,8 +60,8 @@ impl Assignment {
             })
             .map(|(id, assigned)| AssignChange { instance: id.clone(), to: assigned.clone() })
             .collect();
-        let removed = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
-        changes.extend(removed.map(|id| AssignChange { instance: id.clone(), to: None }));
+        let removed_instances = state.assignment.keys().filter(|id| !self.placements.contains_key(id));
+        changes.extend(removed_instances.map(|id| AssignChange { instance: id.clone(), to: None }));
         changes
     }
 
@@ -73,7 +72,7 @@ impl Assignment {
         for change in changes {
             match change.to {
                 Some(assigned) => {
-                    let committed = Committed { to: assigned, index: state.index, since_ms: state.now_ms };
+                    let committed = CommittedPlacement { to: assigned, index: state.index, since_ms: state.now_ms };
                     state.assignment.insert(change.instance, committed);
                 }
                 None => {
@@ -131,14 +130,15 @@ fn collect_placements(
     placements
 }
 
-/// The node of the member at this position in a copy. None: that member does not run.
+/// The node on which one member of a placed resource or group runs. `position` is the index of the member in its group.
+/// None: the member does not run.
 fn node_of_member(
     ctx: &PlanContext<'_>,
     instance: &PlacedInstance,
     member: ResourceIdx,
     position: usize,
 ) -> Option<NodeIdx> {
-    if position >= instance.running_members {
+    if position >= instance.running_member_count {
         return None;
     }
     let node = instance.node?;
@@ -169,8 +169,9 @@ fn collect_verdicts(
                 let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if instance.is_pinned => pinned_verdict(instance),
-                    // Others are evicted for it only after its node is proven off.
-                    None if placer.lacking_capacity.contains_key(&unit) => {
+                    // The instance lacks capacity. If it may still run on a lost node, report that wait: the planner
+                    // evicts other instances for it only after the lost node is proven off.
+                    None if placer.capacity_shortages.contains_key(&unit) => {
                         let lost_node_verdict =
                             claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim));
                         lost_node_verdict.unwrap_or_else(|| unplaced_verdict(&instance.reason, claims))
@@ -215,17 +216,17 @@ fn placed_verdict(ctx: &PlanContext<'_>, assigned: &AssignedPlacement, claims: &
     let [live_claim] = claims else { return Verdict::Act };
     let claim = live_claim.claim;
     let has_assigned_role = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
-    let is_steady = claim.phase == Phase::Running && claim.failure.is_none();
+    let is_running_without_failure = claim.phase == Phase::Running && claim.failure.is_none();
     let resource = ctx.resource_indexes.get(&live_claim.key.instance.resource);
     let is_up_to_date = resource.is_none_or(|resource| ctx.has_current_definition(*resource, claim));
-    if live_claim.key.node == assigned.node && has_assigned_role && is_steady && is_up_to_date {
+    if live_claim.key.node == assigned.node && has_assigned_role && is_running_without_failure && is_up_to_date {
         Verdict::Keep
     } else {
         Verdict::Act
     }
 }
 
-/// The verdict for an instance with this claim. None: the claim's node is clean.
+/// The verdict for an instance whose claim is on an unclean node. None: the claim's node is clean.
 fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<Verdict> {
     if !ctx.nodes[live_claim.node].is_unclean() {
         return None;

@@ -1,4 +1,4 @@
-//! Capacity: in which order units are placed, and which nodes have room for them.
+//! Capacity: in which order placement units are placed, and which nodes have room for them.
 //!
 //! Input: a [`Placer`] with what was placed so far. Output: a sort key for units, and scores that exclude full nodes.
 //!
@@ -18,34 +18,37 @@ use hafen_model::{Placement, Score};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-/// The nodes that are too full for a unit.
+/// The nodes that are too full for a placement unit.
 pub struct CapacityBans {
-    /// Minus infinity for each such node, zero for the others.
+    /// What to add to each node's score: minus infinity if the node is too full, otherwise zero.
     pub deltas: NodeScores,
-    /// The emptiest allowed node. Set only if no node can hold the unit with everything that must run with it.
+    /// The allowed node with the most free capacity. Set only if no node has room for both the placement unit and
+    /// everything that must run with it.
     pub emptiest_node: Option<NodeIdx>,
 }
 
-/// Which units a search along mandatory colocations follows.
+/// Which placement units a search along mandatory colocations visits: all of them, or only those that are not placed
+/// yet.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum ColocatedUnits {
+pub enum ColocationSearchScope {
     All,
     Unplaced,
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// Sort key for units where capacity decides. Empty with `Spread`.
+    /// The sort key that decides which placement unit is placed first if capacity matters. Empty with
+    /// `placement: Spread`.
     ///
-    /// The largest unit comes first. Of equal ones, and always with `scoring: Pacemaker`, the unit with the highest
-    /// score on its current node comes first. If that is equal, the scores on all other nodes decide, node by node in
-    /// order of name; with `Balanced` the emptiest node comes first.
+    /// The largest unit comes first. Units of equal size are sorted by the score of their current node, highest first.
+    /// With `scoring: Pacemaker` the size is ignored. Remaining ties are broken by the scores of all nodes, compared in
+    /// order of node name (with `Balanced`: from the emptiest node on).
     pub fn capacity_sort_key(&self, unit: UnitIdx) -> Vec<Reverse<Score>> {
         let ctx = self.ctx;
         if ctx.spec.cluster.placement == Placement::Spread {
             return Vec::new();
         }
         let Some(first_member) = ctx.first_member_of_unit(unit) else { return Vec::new() };
-        // A group is placed as one. Its last member represents it, because it is colocated with all the others.
+        // A group is placed as a whole. Use the scores of its last member, which is colocated with all other members.
         let members = match ctx.resources[first_member].group {
             Some(group) if ctx.resources[first_member].clone.is_none() => ctx.members(group),
             Some(_) | None => vec![first_member],
@@ -64,7 +67,7 @@ impl<'a> Placer<'_, 'a> {
         key
     }
 
-    /// The score of the node with the oldest claim of these resources.
+    /// The score of the node on which `members` run now. If they have several claims, the oldest claim decides.
     fn current_node_score(&self, members: &[ResourceIdx], scores: &NodeScores) -> Score {
         let members = members.iter().map(|member| &self.ctx.resources[*member]);
         // An unmanaged resource must stay where it runs, so it comes first.
@@ -75,23 +78,24 @@ impl<'a> Placer<'_, 'a> {
         oldest_claim.map_or(Score::NEVER, |live_claim| scores[live_claim.node])
     }
 
-    /// How much of the cluster's capacity a unit needs with everything that must run with it, in millionths. Of several
-    /// kinds of capacity, the scarcest counts.
+    /// The share of the cluster's capacity that a placement unit needs together with everything that must run with it,
+    /// in millionths. If it needs several kinds of capacity, such as CPU and memory, the largest share counts.
     fn capacity_share(&self, unit: UnitIdx) -> Score {
         if !self.ctx.uses_capacity {
             return Score::ZERO;
         }
         let mut largest_share = None;
-        for (kind, amount) in self.total_demand(&self.colocated_units(unit, ColocatedUnits::Unplaced)) {
-            let total: i128 = self.ctx.nodes.iter().map(|node_info| i128::from(node_info.capacity(kind))).sum();
-            let share = i128::from(amount) * i128::from(Score::INFINITY.value()) / total.max(1);
+        for (kind, amount) in self.total_demand(&self.colocated_units(unit, ColocationSearchScope::Unplaced)) {
+            let total_capacity: i128 =
+                self.ctx.nodes.iter().map(|node_info| i128::from(node_info.capacity(kind))).sum();
+            let share = i128::from(amount) * i128::from(Score::INFINITY.value()) / total_capacity.max(1);
             largest_share = largest_share.max(Some(share));
         }
         Score::new(i64::try_from(largest_share.unwrap_or(0)).unwrap_or(i64::MAX))
     }
 
-    /// The scores by which a resource is sorted: its own, and those of its primaries, scaled from one colocation to the
-    /// next. A primary's scores ban the nodes that are unavailable; the resource's own scores do not.
+    /// The node scores of a resource for [`Self::capacity_sort_key`]. They are its own scores plus the scaled scores of
+    /// the resources that it is colocated with. Only the scores of those other resources ban unavailable nodes.
     fn sorting_scores(&self, resource: ResourceIdx) -> NodeScores {
         let mut scores = self.ctx.zero_scores();
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {
@@ -104,10 +108,11 @@ impl<'a> Placer<'_, 'a> {
         scores
     }
 
-    /// Adds the scores of the primaries of a unit, and of their primaries. Skips an addition that would leave no node.
+    /// Adds the scores of the placement units that `unit` is colocated with, and follows their colocations recursively.
+    /// Skips an addition that would ban every node.
     fn add_scaled_primaries(&self, unit: UnitIdx, factor: f64, scores: &mut NodeScores, walk: &mut ColocationWalk) {
         for colocation in self.primary_edges[unit].iter().map(|colocation| self.colocations[*colocation]) {
-            if !self.passes_preferences(&colocation) || !walk.try_enter(colocation.primary) {
+            if !self.counts_dependant_preferences(&colocation) || !walk.try_enter(colocation.primary) {
                 continue;
             }
             let factor = factor * colocation.factor();
@@ -124,10 +129,10 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// Bans the nodes that are too full for a unit (of a clone: one copy) and everything that must run with it. If that
-    /// would ban every node, only the unit's first member must fit.
+    /// Bans the nodes that lack room for a placement unit together with everything that must run with it. For a clone,
+    /// one replica counts. If that would ban every node, only the unit's first member must fit.
     pub fn capacity_bans(&self, unit: UnitIdx, scores: &NodeScores) -> CapacityBans {
-        let colocated_units = self.colocated_units(unit, ColocatedUnits::Unplaced);
+        let colocated_units = self.colocated_units(unit, ColocationSearchScope::Unplaced);
         let total_demand = self.total_demand(&colocated_units);
         let deltas = self.ban_full_nodes(&total_demand, &colocated_units);
         if self.has_allowed_node(&add_scores(scores, &deltas)) {
@@ -145,22 +150,23 @@ impl<'a> Placer<'_, 'a> {
 
     /// Bans the nodes that are too full for `demand`. What `own_units` have reserved counts as free.
     fn ban_full_nodes(&self, demand: &CapacityAmounts<'a>, own_units: &[UnitIdx]) -> NodeScores {
-        let own_reserved = self.reservations.amounts_of_units(self.ctx, own_units);
+        let reserved_by_own_units = self.reservations.amounts_of_units(self.ctx, own_units);
         let mut deltas = self.ctx.zero_scores();
         for (node, delta) in deltas.iter_enumerated_mut() {
-            if !self.demand_fits(demand, node, own_reserved.get(&node)) {
+            if !self.demand_fits(demand, node, reserved_by_own_units.get(&node)) {
                 *delta = Score::NEVER;
             }
         }
         deltas
     }
 
-    /// Records whether an instance of a unit lacks capacity. `scores`: the unit's scores without regard to capacity.
+    /// Records whether a placement unit has an instance that fits on no node. `scores` are the unit's scores before
+    /// full nodes were banned.
     pub fn record_capacity_shortage(&mut self, unit: UnitIdx, scores: &NodeScores, lacks_capacity: bool) {
-        self.lacking_capacity.remove(&unit);
+        self.capacity_shortages.remove(&unit);
         if lacks_capacity && self.has_allowed_node(scores) {
             let nodes = self.allowed_nodes(scores).collect();
-            self.lacking_capacity.insert(unit, nodes);
+            self.capacity_shortages.insert(unit, nodes);
         }
     }
 
@@ -195,7 +201,7 @@ impl<'a> Placer<'_, 'a> {
         self.used_capacity[node].get(kind).copied().unwrap_or(0)
     }
 
-    /// How much capacity one copy of each of these units needs.
+    /// How much capacity one replica of each of these placement units needs.
     fn total_demand(&self, units: &[UnitIdx]) -> CapacityAmounts<'a> {
         let mut demand = CapacityAmounts::new();
         for &unit in units {
@@ -206,8 +212,8 @@ impl<'a> Placer<'_, 'a> {
         demand
     }
 
-    /// A unit, and the units that must run with it.
-    pub fn colocated_units(&self, unit: UnitIdx, follow: ColocatedUnits) -> Vec<UnitIdx> {
+    /// A placement unit, and the units that must run with it.
+    pub fn colocated_units(&self, unit: UnitIdx, scope: ColocationSearchScope) -> Vec<UnitIdx> {
         let mut units = vec![unit];
         let mut visited = BTreeSet::from([unit]);
         let mut next_index = 0;
@@ -218,7 +224,7 @@ impl<'a> Placer<'_, 'a> {
                 .map(|colocation| self.colocations[*colocation]);
             for colocation in colocations.filter(|colocation| colocation.score.is_infinite()) {
                 let other = if colocation.dependant == unit { colocation.primary } else { colocation.dependant };
-                if (follow == ColocatedUnits::All || self.placements[other].is_none()) && visited.insert(other) {
+                if (scope == ColocationSearchScope::All || self.placements[other].is_none()) && visited.insert(other) {
                     units.push(other);
                 }
             }
@@ -227,18 +233,21 @@ impl<'a> Placer<'_, 'a> {
         units
     }
 
-    /// Whether a node has room for `demand`, if `freed` is added to what is neither used nor reserved.
+    /// Whether a node has room for `demand`. Its room is the capacity that is neither used nor reserved, plus
+    /// `freed_capacity`.
     pub fn demand_fits(
         &self,
         demand: &CapacityAmounts<'a>,
         node: NodeIdx,
-        freed: Option<&CapacityAmounts<'a>>,
+        freed_capacity: Option<&CapacityAmounts<'a>>,
     ) -> bool {
         demand.iter().all(|(kind, amount)| {
-            let total = self.ctx.nodes[node].capacity(kind);
-            let taken = self.used_amount(node, kind).saturating_add(self.reservations.amount_on(node, kind));
-            let freed = freed.and_then(|freed| freed.get(kind)).copied().unwrap_or(0);
-            *amount <= total.saturating_sub(taken).saturating_add(freed)
+            let total_capacity = self.ctx.nodes[node].capacity(kind);
+            let unavailable_amount =
+                self.used_amount(node, kind).saturating_add(self.reservations.amount_on(node, kind));
+            let freed_capacity =
+                freed_capacity.and_then(|freed_capacity| freed_capacity.get(kind)).copied().unwrap_or(0);
+            *amount <= total_capacity.saturating_sub(unavailable_amount).saturating_add(freed_capacity)
         })
     }
 }

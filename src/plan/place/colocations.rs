@@ -1,7 +1,7 @@
 //! Collects the colocations: those in the spec, those between members of a group, and those between a container and
 //! what runs inside it.
 //!
-//! Input: the [`PlanContext`]. Output: [`ColocationEdge`]s between units, in a fixed order.
+//! Input: the [`PlanContext`]. Output: [`ColocationEdge`]s between placement units, in a fixed order.
 //!
 //! Deliberately absent: the effect of a colocation on the scores (see `placer`).
 
@@ -11,26 +11,29 @@ use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Influence, ResourceId, Role, Score};
 use std::cmp::Reverse;
 
-/// A colocation between two units.
+/// A colocation between two placement units. The `dependant` is placed relative to the `primary` (Pacemaker's `rsc` and
+/// `with-rsc`).
 #[derive(Debug, Clone, Copy)]
 pub struct ColocationEdge<'a> {
     /// The name of the colocation in the spec; None: a group or a container implies it.
     pub name: Option<&'a str>,
     pub dependant: UnitIdx,
     pub primary: UnitIdx,
-    /// The resource of the primary unit that must run. In a cloned group one member may be down while others run.
+    /// The member of the `primary` placement unit that must run. It matters for a cloned group, where one member may be
+    /// down while others run.
     pub primary_resource: ResourceIdx,
     pub score: Score,
     pub dependant_role: Option<Role>,
     pub primary_role: Option<Role>,
-    /// None: both must be on the same node. Otherwise, nodes with the same value of this label or attribute are enough.
+    /// The node label or attribute by which the colocation compares nodes: any node with the same value counts as the
+    /// same place. None: only the very same node counts.
     pub node_label: Option<&'a str>,
-    /// Whether the dependant's preferences count when the primary is placed.
+    /// Whether the location preferences of the `dependant` count when the `primary` is placed.
     pub has_influence: bool,
 }
 
 impl ColocationEdge<'_> {
-    /// Whether the two must, or must not, run together.
+    /// Whether the dependant must, or must not, run with the primary: the score is plus or minus infinity.
     pub fn is_mandatory(&self) -> bool {
         self.score.is_infinite() || self.score.is_never()
     }
@@ -42,7 +45,7 @@ impl ColocationEdge<'_> {
 
     /// Sorts colocations: the strongest first, then by priority, then by the order of the resources' documents.
     pub fn strength_sort_key(&self, ctx: &PlanContext<'_>) -> impl Ord + use<> {
-        let ranks = [ctx.document_rank(self.dependant), ctx.document_rank(self.primary)];
+        let ranks = [ctx.manifest_position(self.dependant), ctx.manifest_position(self.primary)];
         (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), ranks)
     }
 
@@ -54,8 +57,8 @@ impl ColocationEdge<'_> {
 }
 
 impl<'a> PlanContext<'a> {
-    /// Every colocation between different units: those of the spec, of containers, and within groups that are not
-    /// cloned.
+    /// All colocations between different placement units: those in the spec, those between a resource and its
+    /// container, and those between the members of an uncloned group.
     pub fn colocation_edges(&self) -> IndexVec<ColocationIdx, ColocationEdge<'a>> {
         let mut edges = Vec::new();
         for (name, colocation) in &self.spec.colocations {
@@ -85,8 +88,8 @@ impl<'a> PlanContext<'a> {
         let is_redundant = self.unit_of_resource[dependant] == self.unit_of_resource[primary]
             || (is_within_group && score > Score::ZERO);
         // A colocation with a role that the primary can never have is ignored.
-        let names_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
-        if is_redundant || names_impossible_role {
+        let has_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
+        if is_redundant || has_impossible_role {
             return;
         }
         let edge = ColocationEdge {
@@ -119,9 +122,10 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// The member of a group that a dependant follows: the last one if it must run with the group, else the first one.
+    /// The member of the group `primary` to which a colocation refers. It is the last member if the score is infinite,
+    /// otherwise the first.
     fn primary_member(&self, primary: &ResourceId, score: Score) -> Option<ResourceIdx> {
-        // For Pacemaker, a copy of a group runs as soon as its first member does.
+        // For Pacemaker, a replica of a cloned group counts as running as soon as its first member runs.
         let follows_first_member = self.quirks.has(Quirk::PartialGroups) && self.spec.clones.contains_key(primary);
         if score.is_infinite() && !follows_first_member {
             self.last_member_of(primary)
@@ -145,7 +149,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Pairs of a resource and the container that it runs inside, if they belong to different units.
+    /// Pairs of a resource and the container that it runs inside, if they belong to different placement units.
     pub fn containment_pairs(&self) -> impl Iterator<Item = (ResourceIdx, ResourceIdx)> {
         let pairs = self
             .resources

@@ -1,16 +1,16 @@
 //! Decides when an instance is evicted, so that another one gets its capacity.
 //!
-//! Every instance keeps its capacity (see `reservations`). Only if a unit then fits nowhere, this module tries other
-//! placements. It takes one only if more instances run in it, counted from the highest priority down, and prefers the
-//! one that disturbs the fewest running instances. An instance on a lost node needs no capacity before that node is
-//! proven off.
+//! Normally every running instance keeps its capacity (see `reservations`). If a placement unit then fits nowhere, this
+//! module tries alternative placements. An alternative must run more instances, compared from the highest priority
+//! down. The alternative that disturbs the fewest running instances wins. An instance on a lost node needs no capacity
+//! before that node is proven off.
 //!
 //! Packing is NP-hard, so the search is limited: it packs the waiting instances once, and then evicts instances from
 //! one node at a time.
 
 use crate::index::{IndexVec, NodeIdx, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
-use crate::place::capacity::ColocatedUnits;
+use crate::place::capacity::ColocationSearchScope;
 use crate::place::context::PlanContext;
 use crate::place::order_edges::OrderEdge;
 use crate::place::placer::Placer;
@@ -20,46 +20,49 @@ use hafen_model::planted::{Planted, planted};
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many other placements one plan tries. Each costs as much as the plan itself.
-const MAX_TRIES: usize = 32;
-/// How often the placement is repeated because instances have freed capacity on nodes that others prefer.
-const MAX_REPEATS: usize = 8;
+/// How many alternative placements one plan may try. Each try costs as much as a whole plan.
+const MAX_TRIAL_PLACEMENTS: usize = 32;
+/// How often a placement may be repeated until it is stable. An instance that moves frees capacity, which may attract
+/// other instances in the next pass.
+const MAX_PLACEMENT_REPEATS: usize = 8;
 
-/// Places every unit, and revokes placements with unmet requirements. `traced_unit` is the one `explain` asks about.
+/// Places every placement unit, and revokes placements with unmet requirements. `traced_unit` is the one `explain` asks
+/// about.
 pub fn solve_placement<'w, 'a>(
     ctx: &'w PlanContext<'a>,
     orderings: &[OrderEdge],
     traced_unit: Option<UnitIdx>,
 ) -> Placer<'w, 'a> {
-    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIES };
+    let mut search = EvictionSearch { ctx, orderings, traced_unit, tries_left: MAX_TRIAL_PLACEMENTS };
     let placer = Placer::new(ctx, traced_unit);
     let uses_reservations = ctx.uses_capacity && !ctx.quirks.has(Quirk::NoReservations);
     if !uses_reservations || planted(Planted::MovedServiceEvicts) {
         return search.run_placer(placer, &[]);
     }
     let current_reservations = placer.current_reservations();
-    let mut best =
+    let mut best_placement =
         search.repeat_until_stable(search.run_placer(placer, &current_reservations), current_reservations.clone());
-    if best.units_lacking_capacity().is_empty() {
-        return best;
+    if best_placement.units_lacking_capacity().is_empty() {
+        return best_placement;
     }
-    let packed = Placer::new(ctx, None).pack_remaining(&current_reservations);
+    let packed = Placer::new(ctx, None).reserve_for_remaining_resources(&current_reservations);
     let packed = search.repeat_until_stable(search.place_with(&packed), packed);
-    if packed.improves_on(&best) {
-        best = packed;
+    if packed.improves_on(&best_placement) {
+        best_placement = packed;
     }
-    while let Some(better) = search.evict_for_unplaced(&best) {
-        best = better;
+    while let Some(better_placement) = search.evict_for_unplaced(&best_placement) {
+        best_placement = better_placement;
     }
-    if best.units_lacking_capacity().is_empty() {
-        return best;
+    if best_placement.units_lacking_capacity().is_empty() {
+        return best_placement;
     }
     // A placement from scratch may pack better than any change to one node.
-    let from_scratch = search.place_with(&[]);
-    if from_scratch.improves_on(&best) { from_scratch } else { best }
+    let unreserved_placement = search.place_with(&[]);
+    if unreserved_placement.improves_on(&best_placement) { unreserved_placement } else { best_placement }
 }
 
-/// Makes trial placements, within the limit of [`MAX_TRIES`].
+/// Searches for a placement that runs more instances by evicting some. It tries at most [`MAX_TRIAL_PLACEMENTS`]
+/// placements.
 struct EvictionSearch<'w, 'a, 'l> {
     ctx: &'w PlanContext<'a>,
     orderings: &'l [OrderEdge],
@@ -79,10 +82,10 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
         placer
     }
 
-    /// Repeats a placement until no instance leaves the node of its reservation. The next plan then has the same
-    /// result.
+    /// Repeats a placement until every instance stays on the node where its capacity is reserved. This ensures that the
+    /// next plan has the same result.
     fn repeat_until_stable(&self, mut placer: Placer<'w, 'a>, mut reservations: Vec<Reservation>) -> Placer<'w, 'a> {
-        for _ in 0..MAX_REPEATS {
+        for _ in 0..MAX_PLACEMENT_REPEATS {
             let placed_reservations = placer.placed_reservations();
             if reservations.iter().all(|reservation| placed_reservations.binary_search(reservation).is_ok()) {
                 break;
@@ -93,122 +96,132 @@ impl<'w, 'a> EvictionSearch<'w, 'a, '_> {
         placer
     }
 
-    /// A placement in which more runs than in `current`, because others are evicted for the most important unit that
-    /// lacks capacity.
-    fn evict_for_unplaced(&mut self, current: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
-        let placed_reservations = current.placed_reservations();
-        for unit in current.units_lacking_capacity() {
-            let mut best: Option<Placer<'w, 'a>> = None;
-            for eviction in current.evictions_for(unit, &placed_reservations).into_iter().take(self.tries_left) {
+    /// Tries to evict instances so that a placement unit without capacity gets a node, the most important unit first.
+    /// Returns a placement that runs more instances than `current_placement`, if it finds one.
+    fn evict_for_unplaced(&mut self, current_placement: &Placer<'w, 'a>) -> Option<Placer<'w, 'a>> {
+        let placed_reservations = current_placement.placed_reservations();
+        for unit in current_placement.units_lacking_capacity() {
+            let mut best_placement: Option<Placer<'w, 'a>> = None;
+            for eviction in
+                current_placement.evictions_for(unit, &placed_reservations).into_iter().take(self.tries_left)
+            {
                 self.tries_left -= 1;
                 let reservations = eviction.reservations(&placed_reservations);
                 let candidate = self.repeat_until_stable(self.place_with(&reservations), reservations);
-                if candidate.improves_on(current) && best.as_ref().is_none_or(|best| candidate.is_better_than(best)) {
-                    best = Some(candidate);
+                if candidate.improves_on(current_placement)
+                    && best_placement.as_ref().is_none_or(|best_placement| candidate.is_better_than(best_placement))
+                {
+                    best_placement = Some(candidate);
                 }
             }
-            if best.is_some() || self.tries_left == 0 {
-                return best;
+            if best_placement.is_some() || self.tries_left == 0 {
+                return best_placement;
             }
         }
         None
     }
 }
 
-/// Some instances leave a node, and others take their capacity.
+/// One way to make room on a node: some instances leave it, and others take their capacity.
 struct Eviction {
-    leaving: Vec<Reservation>,
-    arriving: Vec<Reservation>,
+    leaving_instances: Vec<Reservation>,
+    arriving_instances: Vec<Reservation>,
 }
 
 impl Eviction {
     fn reservations(&self, placed_reservations: &[Reservation]) -> Vec<Reservation> {
-        let staying = placed_reservations.iter().filter(|reservation| !self.leaving.contains(reservation));
-        staying.chain(&self.arriving).copied().collect()
+        let staying_instances =
+            placed_reservations.iter().filter(|reservation| !self.leaving_instances.contains(reservation));
+        staying_instances.chain(&self.arriving_instances).copied().collect()
     }
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// The units that lack nothing but capacity and need it now, the most important one first.
+    /// The placement units that have no node only because capacity is lacking, the most important first. Units that
+    /// still wait for fencing are left out, because they need no capacity yet.
     fn units_lacking_capacity(&self) -> Vec<UnitIdx> {
         let ctx = self.ctx;
         let mut first_members: Vec<ResourceIdx> =
-            self.lacking_capacity.keys().filter_map(|unit| self.ctx.first_member_of_unit(*unit)).collect();
+            self.capacity_shortages.keys().filter_map(|unit| self.ctx.first_member_of_unit(*unit)).collect();
         first_members.retain(|first_member| !ctx.awaits_fencing(*first_member));
         first_members.sort_by_key(|first_member| {
-            (Reverse(ctx.priority(*first_member)), ctx.document_rank(ctx.unit_of_resource[*first_member]))
+            (Reverse(ctx.priority(*first_member)), ctx.manifest_position(ctx.unit_of_resource[*first_member]))
         });
         first_members.into_iter().map(|first_member| ctx.unit_of_resource[first_member]).collect()
     }
 
-    /// The ways to make room for a unit on one node, those with the fewest leaving instances first.
+    /// The ways to make room for a placement unit on one node, those with the fewest leaving instances first.
     fn evictions_for(&self, unit: UnitIdx, placed_reservations: &[Reservation]) -> Vec<Eviction> {
         let ctx = self.ctx;
         let Some(priority) = self.ctx.first_member_of_unit(unit).map(|first_member| ctx.priority(first_member)) else {
             return Vec::new();
         };
-        let colocated_units = self.colocated_units(unit, ColocatedUnits::All);
+        let colocated_units = self.colocated_units(unit, ColocationSearchScope::All);
         let members: BTreeSet<ResourceIdx> =
             colocated_units.iter().flat_map(|unit| ctx.members_of_unit(*unit)).collect();
         let mut evictions = Vec::new();
-        for &node in self.lacking_capacity.get(&unit).into_iter().flatten() {
-            let mut arriving: Vec<Reservation> =
+        for &node in self.capacity_shortages.get(&unit).into_iter().flatten() {
+            let mut arriving_instances: Vec<Reservation> =
                 members.iter().map(|&resource| Reservation { resource, node }).collect();
-            arriving.retain(|reservation| placed_reservations.binary_search(reservation).is_err());
-            let mut movable: Vec<Reservation> =
+            arriving_instances.retain(|reservation| placed_reservations.binary_search(reservation).is_err());
+            let mut evictable_reservations: Vec<Reservation> =
                 placed_reservations.iter().filter(|reservation| reservation.node == node).copied().collect();
-            movable.retain(|reservation| {
+            evictable_reservations.retain(|reservation| {
                 !members.contains(&reservation.resource) && self.may_evict(*reservation, priority)
             });
-            movable.sort_by_key(|reservation| {
+            evictable_reservations.sort_by_key(|reservation| {
                 (
                     ctx.priority(reservation.resource),
                     ctx.runs_on(reservation.resource, node),
                     ctx.total_utilization(reservation.resource),
                 )
             });
-            for leaving in self.sufficient_selections(&movable, &ctx.total_amounts(&arriving), node) {
-                evictions.push(Eviction { leaving, arriving: arriving.clone() });
+            for leaving_instances in
+                self.sufficient_eviction_sets(&evictable_reservations, &ctx.total_amounts(&arriving_instances), node)
+            {
+                evictions.push(Eviction { leaving_instances, arriving_instances: arriving_instances.clone() });
             }
         }
-        evictions.sort_by_key(|eviction| eviction.leaving.len());
+        evictions.sort_by_key(|eviction| eviction.leaving_instances.len());
         evictions
     }
 
-    /// Selections of `movable` that leave room for `demand`: each single instance that is large enough, once for each
-    /// size and priority; and the shortest prefix of the list.
-    fn sufficient_selections(
+    /// Subsets of `evictable_reservations` whose eviction makes room for `demand` on `node`.
+    ///
+    /// Each instance that is large enough is a subset by itself, but only one for each size and priority. The shortest
+    /// sufficient prefix of the list is one more subset.
+    fn sufficient_eviction_sets(
         &self,
-        movable: &[Reservation],
+        evictable_reservations: &[Reservation],
         demand: &CapacityAmounts<'a>,
         node: NodeIdx,
     ) -> Vec<Vec<Reservation>> {
         let ctx = self.ctx;
-        let mut selections = Vec::new();
+        let mut eviction_sets = Vec::new();
         let mut seen_sizes = BTreeSet::new();
-        for &reservation in movable {
-            let freed = ctx.total_amounts(&[reservation]);
-            if self.demand_fits(demand, node, Some(&freed))
-                && seen_sizes.insert((ctx.priority(reservation.resource), freed))
+        for &reservation in evictable_reservations {
+            let freed_capacity = ctx.total_amounts(&[reservation]);
+            if self.demand_fits(demand, node, Some(&freed_capacity))
+                && seen_sizes.insert((ctx.priority(reservation.resource), freed_capacity))
             {
-                selections.push(vec![reservation]);
+                eviction_sets.push(vec![reservation]);
             }
         }
-        let mut freed = CapacityAmounts::new();
-        for (last_index, reservation) in movable.iter().enumerate() {
-            add_amounts(&mut freed, ctx.utilization(reservation.resource));
-            if self.demand_fits(demand, node, Some(&freed)) {
+        let mut freed_capacity = CapacityAmounts::new();
+        for (last_index, reservation) in evictable_reservations.iter().enumerate() {
+            add_amounts(&mut freed_capacity, ctx.utilization(reservation.resource));
+            if self.demand_fits(demand, node, Some(&freed_capacity)) {
                 if last_index > 0 {
-                    selections.push(movable[..=last_index].to_vec());
+                    eviction_sets.push(evictable_reservations[..=last_index].to_vec());
                 }
                 break;
             }
         }
-        selections
+        eviction_sets
     }
 
-    /// Whether an instance may leave for a unit of this priority: it is less important, or another node has room for
-    /// it.
+    /// Whether an instance may be evicted in favour of a placement unit with this `priority`. It may if its own
+    /// priority is lower, or if the priorities are equal and another node has room for it.
     fn may_evict(&self, Reservation { resource, node }: Reservation, priority: i32) -> bool {
         let ctx = self.ctx;
         let is_pinned = self.placements[ctx.unit_of_resource[resource]]
@@ -225,7 +238,7 @@ impl<'a> Placer<'_, 'a> {
             })
     }
 
-    /// How many instances have a node, by priority. Those that wait for fencing do not count yet.
+    /// How many instances have a node, for each priority. Instances that wait for fencing are not counted.
     fn count_by_priority(&self) -> BTreeMap<i32, usize> {
         let ctx = self.ctx;
         let mut counts: BTreeMap<i32, usize> =
@@ -239,12 +252,12 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Whether more instances have a node than in `other`, counted from the highest priority down.
-    fn places_more_than(&self, other: &Self) -> bool {
+    fn places_more_instances_than(&self, other: &Self) -> bool {
         self.count_by_priority().values().rev().gt(other.count_by_priority().values().rev())
     }
 
-    /// Whether more runs than in `other`, and every running instance that is given up for that is less important than
-    /// one that is gained.
+    /// Whether this placement should replace `other`. It must run more instances. It may stop a running instance only
+    /// in favour of an instance with a higher priority.
     fn improves_on(&self, other: &Self) -> bool {
         let own_counts = self.count_by_priority();
         let other_counts = other.count_by_priority();
@@ -255,10 +268,11 @@ impl<'a> Placer<'_, 'a> {
         };
         let new_counts = self.count_by_resource();
         let old_counts = other.count_by_resource();
-        let mut stopped = new_counts
+        let mut stopped_resources = new_counts
             .indexes()
             .filter(|resource| new_counts[*resource] < old_counts[*resource] && other.keeps_running(*resource));
-        self.places_more_than(other) && stopped.all(|resource| self.ctx.priority(resource) < *gained_priority)
+        self.places_more_instances_than(other)
+            && stopped_resources.all(|resource| self.ctx.priority(resource) < *gained_priority)
     }
 
     fn count_by_resource(&self) -> IndexVec<ResourceIdx, usize> {
@@ -276,10 +290,10 @@ impl<'a> Placer<'_, 'a> {
         nodes.any(|node| self.ctx.runs_on(resource, node))
     }
 
-    /// Whether more runs than in `other`, or as much with fewer moves.
+    /// Whether this placement runs more instances than `other`, or equally many with fewer moves.
     fn is_better_than(&self, other: &Self) -> bool {
-        self.places_more_than(other)
-            || (!other.places_more_than(self) && self.undisturbed_count() > other.undisturbed_count())
+        self.places_more_instances_than(other)
+            || (!other.places_more_instances_than(self) && self.undisturbed_count() > other.undisturbed_count())
     }
 
     /// How many running instances stay where they are.

@@ -1,4 +1,4 @@
-//! Decides which nodes to fence now, with which level, and from which node.
+//! Decides which nodes to fence now, with which fencing level, and from which node.
 //!
 //! Input: the [`PlanContext`] and the placements. Output: the attempts to start now, one per node at most.
 //!
@@ -62,18 +62,18 @@ pub fn decide_fencing(
     decisions
 }
 
-/// Devices whose "off" is no evidence, and why.
+/// The fencing devices whose report "off" is no evidence, each with the reason.
 struct DoubtfulDevices {
-    untrusted: BTreeMap<DeviceId, String>,
+    untrusted_devices: BTreeMap<DeviceId, String>,
     /// The untrusted devices that may switch off another node's machine.
     shared_devices: BTreeMap<DeviceId, String>,
 }
 
 impl DoubtfulDevices {
     fn new(ctx: &PlanContext<'_>) -> Self {
-        let untrusted = ctx.state.untrusted_devices();
-        let shared_devices = if untrusted.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
-        Self { untrusted, shared_devices }
+        let untrusted_devices = ctx.state.untrusted_devices();
+        let shared_devices = if untrusted_devices.is_empty() { BTreeMap::new() } else { ctx.spec.shared_devices() };
+        Self { untrusted_devices, shared_devices }
     }
 }
 
@@ -100,31 +100,31 @@ pub fn awaited_nodes(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<NodeId> {
-    let mut awaited = BTreeSet::new();
-    let mut silent_nodes = ctx
+    let mut awaited_node_ids = BTreeSet::new();
+    let mut suspect_nodes = ctx
         .nodes
         .iter_enumerated()
         .filter(|(_, node_info)| node_info.availability == NodeAvailability::Suspect)
         .peekable();
-    if silent_nodes.peek().is_none() {
-        return awaited;
+    if suspect_nodes.peek().is_none() {
+        return awaited_node_ids;
     }
     let dependencies = NodeDependencies::new(ctx, placements);
-    for (node, node_info) in silent_nodes {
+    for (node, node_info) in suspect_nodes {
         // A node for which fencing was requested is awaited too, even if nothing depends on it.
-        let is_requested = ctx.state.fence_request_reason(node_info.id).is_some();
-        if is_requested || fencing_reason(ctx, &dependencies, node).is_some() {
-            awaited.insert(node_info.id.clone());
+        let is_fencing_requested = ctx.state.fence_request_reason(node_info.id).is_some();
+        if is_fencing_requested || fencing_reason(ctx, &dependencies, node).is_some() {
+            awaited_node_ids.insert(node_info.id.clone());
         }
     }
-    awaited
+    awaited_node_ids
 }
 
-/// What depends on each node. Collected in one pass.
+/// For each node, the claims and starts that depend on it. They decide whether a lost node must be fenced.
 struct NodeDependencies<'a> {
-    /// A claim on the node that another node could take over.
+    /// For each unclean node: one of its claims that another node could take over, if it has any.
     movable_claim: IndexVec<NodeIdx, Option<&'a ClaimKey>>,
-    /// A resource that is to start, but the node has not reported whether it runs there.
+    /// For each node: one resource that cannot start until the node has reported whether the resource runs there.
     waiting_resource: IndexVec<NodeIdx, Option<ResourceIdx>>,
     /// How many claims the node holds.
     claim_count: IndexVec<NodeIdx, usize>,
@@ -193,20 +193,21 @@ fn waiting_resources(
     ctx: &PlanContext<'_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
 ) -> BTreeSet<ResourceIdx> {
-    let mut waiting = BTreeSet::new();
+    let mut resources_to_start = BTreeSet::new();
     for (id, assigned) in placements {
         let Some(&resource) = ctx.resource_indexes.get(&id.resource) else { continue };
         let Some(assigned) = assigned else { continue };
         let has_claim_there =
             ctx.claims_of(resource, id.number).iter().any(|live_claim| live_claim.key.node == assigned.node);
         if !has_claim_there && ctx.resources[resource].is_managed {
-            waiting.insert(resource);
+            resources_to_start.insert(resource);
         }
     }
-    waiting
+    resources_to_start
 }
 
-/// The attempt to start against a node. None: one is open, it is time for a pause, or no level or executor is left.
+/// The next fencing attempt against a node. None if an attempt is still open, the pause between two rounds has not
+/// ended, or no fencing level or executor is available.
 fn next_attempt(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,
@@ -244,14 +245,14 @@ fn next_attempt(
     })
 }
 
-/// The attempts against the present boot of a node, the oldest first.
+/// The fencing attempts against the current boot of a node, the oldest first.
 fn attempts_against<'a>(ctx: &PlanContext<'a>, node: NodeIdx) -> impl DoubleEndedIterator<Item = &'a FenceAttempt> {
     let node_info = &ctx.nodes[node];
     let boot = node_info.state.map(|state| &state.incarnation.boot);
     ctx.state.attempts.values().filter(move |attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot)
 }
 
-/// The position of a level in one round through all levels. Trusted levels come first.
+/// The sort key for the order in which fencing levels are tried. Levels with only trusted devices come first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct LevelRank {
     is_untrusted: bool,
@@ -261,11 +262,12 @@ struct LevelRank {
 impl LevelRank {
     fn new(doubtful_devices: &DoubtfulDevices, levels: &[Vec<DeviceId>], level: usize) -> Self {
         let mut devices = levels.get(level).into_iter().flatten();
-        Self { is_untrusted: devices.any(|device| doubtful_devices.untrusted.contains_key(device)), level }
+        Self { is_untrusted: devices.any(|device| doubtful_devices.untrusted_devices.contains_key(device)), level }
     }
 }
 
-/// The level to try after these attempts. None: no level is usable, or the pause after a round has not ended.
+/// The fencing level to try after `attempts`. None if no level is usable, or if all levels were tried and the pause
+/// before the next round has not ended.
 fn choose_level(
     ctx: &PlanContext<'_>,
     doubtful_devices: &DoubtfulDevices,
@@ -276,38 +278,45 @@ fn choose_level(
     let node_info = &ctx.nodes[node];
     let stored_document = node_info.state.and_then(|state| state.document.as_deref());
     let level_under_test = tested_level(ctx, node_info.id);
-    let mut usable = Vec::new();
+    let mut usable_levels = Vec::new();
     for (level, devices) in levels.iter().enumerate() {
-        // If a level has reported this boot as off and that proved nothing, a second try would prove nothing either.
+        // A fencing level may have reported "off" for the node's current boot without being accepted as evidence. A
+        // second try with the same level would not be accepted either.
         let has_reported_off = attempts
             .iter()
             .any(|attempt| attempt.level as usize == level && attempt.outcome == Some(FenceOutcome::Off));
-        let is_shared = devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device));
-        let has_agent = devices.iter().any(|device| !is_watchdog(ctx.spec, stored_document, device));
-        if level_under_test.is_none_or(|tested| tested == level) && has_agent && !has_reported_off && !is_shared {
-            usable.push(LevelRank::new(doubtful_devices, levels, level));
+        let has_shared_device = devices.iter().any(|device| doubtful_devices.shared_devices.contains_key(device));
+        let has_fence_agent = devices.iter().any(|device| !is_watchdog(ctx.spec, stored_document, device));
+        if level_under_test.is_none_or(|tested| tested == level)
+            && has_fence_agent
+            && !has_reported_off
+            && !has_shared_device
+        {
+            usable_levels.push(LevelRank::new(doubtful_devices, levels, level));
         }
     }
-    usable.sort();
-    let first_level = usable.first()?.level;
+    usable_levels.sort();
+    let first_level = usable_levels.first()?.level;
     let Some(last_attempt) = attempts.last() else { return Some(first_level) };
     if level_under_test.is_some() {
         return Some(first_level);
     }
 
-    // If the executor was lost during an attempt, the attempt says nothing about the level. Another executor tries the
-    // same level at once.
+    // If the node that ran the fence agent was lost during an attempt, the fencing level itself has not failed. Another
+    // node tries the same level at once.
     let now_ms = ctx.state.now_ms;
-    let lost_its_executor = last_attempt.outcome.is_none() && now_ms < last_attempt.deadline_ms;
+    let was_executor_lost = last_attempt.outcome.is_none() && now_ms < last_attempt.deadline_ms;
     let last_rank = LevelRank::new(doubtful_devices, levels, last_attempt.level as usize);
-    if let Some(next) = usable.iter().find(|rank| **rank > last_rank || (lost_its_executor && **rank == last_rank)) {
+    if let Some(next) =
+        usable_levels.iter().find(|rank| **rank > last_rank || (was_executor_lost && **rank == last_rank))
+    {
         return Some(next.level);
     }
     let ended_ms = if last_attempt.outcome.is_some() { last_attempt.ended_ms } else { last_attempt.deadline_ms };
     (now_ms >= ended_ms.saturating_add(PAUSE_BETWEEN_CYCLES_MS)).then_some(first_level)
 }
 
-/// The level that an operator wants to test.
+/// The fencing level of `node` that an operator has asked to test, if any.
 fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
     ctx.state.overrides.values().find_map(|override_entry| match (&override_entry.scope, &override_entry.kind) {
         (OverrideScope::Node(name), OverrideKind::TestFence { level }) if name == node => Some(*level as usize),
@@ -343,7 +352,8 @@ fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
     }
 }
 
-/// Why no attempt is made, if every level of the node may switch off another node's machine.
+/// The reason why a node is not fenced, if each of its fencing levels has a device that may switch off another node's
+/// machine.
 fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String> {
     let doubtful_devices = DoubtfulDevices::new(ctx);
     let levels = &ctx.spec.nodes.get(node)?.fencing;
@@ -368,8 +378,8 @@ pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
 
 /// Chooses the executor, the node that runs the fence agents.
 ///
-/// It is never the node to be fenced. The planner prefers a node that is not to be fenced itself, did not fail with
-/// this level before, has no failed checks of these devices, runs resources, and holds few claims, in this order.
+/// It is never the node to be fenced. The criteria, most important first: the node need not be fenced itself; it did
+/// not fail with this fencing level last time; its checks of these devices pass; it is no witness; it holds few claims.
 fn choose_executor(
     ctx: &PlanContext<'_>,
     dependencies: &NodeDependencies<'_>,
@@ -435,7 +445,8 @@ mod tests {
         assert_eq!(first_attempt_devices(|w| distrust(w, &["pdu-n2", "bmc-n2"])), Some(vec!["pdu-n2".into()]));
     }
 
-    /// A cluster may still run a manifest that was accepted before such devices were refused.
+    /// Validation refuses a fencing device that switches another node's machine. But a cluster may still run a manifest
+    /// that an older version accepted.
     #[test]
     fn a_device_that_switches_another_nodes_machine_is_never_used() {
         let share_address = |w: &mut TestCluster, names: &[&str]| {

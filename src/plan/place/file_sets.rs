@@ -1,4 +1,4 @@
-//! What files, `promoteIf`, `rejoin` and the disks of guests mean for the plan.
+//! How file sets, replicated data (`promoteIf`, `rejoin`) and the disks of guests affect scores and restarts.
 
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -7,11 +7,13 @@ use crate::place::score::ScoreSource;
 use hafen_model::{FileStatus, NodeId, Reason, ResourceId, Role, Score, Spec};
 use hafen_state::{BusyDisk, Phase, State};
 
-/// The promotion scores of the last primary and of a copy that has caught up. A Location with the usual weight of 100
-/// outweighs the difference and brings the role back; a small weight only names the first primary.
+/// The built-in promotion score of the last primary. A replica that has caught up gets [`IN_SYNC_SCORE`], which is 50
+/// less. So a Location with the usual weight of 100 moves the promoted role back to its node, while a small weight only
+/// chooses the first primary.
 const PRIMARY_SCORE: i64 = 100;
 const IN_SYNC_SCORE: i64 = 50;
-/// A node whose files are invalid comes after all usual preferences.
+/// The penalty for a node on which a resource's files are invalid. It outweighs all usual preferences, but does not ban
+/// the node.
 const INVALID_FILES_SCORE: i64 = -100_000;
 
 impl<'a> PlanContext<'a> {
@@ -32,7 +34,8 @@ impl<'a> PlanContext<'a> {
         self.is_next_to_update_files(resource, live_claim) && self.updates_files_in_place(resource)
     }
 
-    /// Why a healthy copy must be restarted.
+    /// Why a healthy instance must restart: to rejoin its primary, or to apply changed files. None: it need not
+    /// restart.
     pub fn file_set_restart_reason(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<Reason> {
         let phase = live_claim.claim.phase;
         if phase == Phase::Running && self.must_restart_to_rejoin(resource, live_claim) {
@@ -47,7 +50,8 @@ impl<'a> PlanContext<'a> {
         None
     }
 
-    /// Whether a copy needs its `rejoin`, may have started before the last promotion, and has a primary to copy from.
+    /// Whether a replica must restart to run its `rejoin` command. This is the case if it needs `rejoin`, may have
+    /// started before the last promotion, and a primary is available as the source of data.
     fn must_restart_to_rejoin(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> bool {
         let id = self.resources[resource].id;
         let claim = live_claim.claim;
@@ -83,7 +87,8 @@ impl<'a> PlanContext<'a> {
             .map(move |(kind, amount)| (kind.as_str(), if kind == "memory" { amount + extra_memory } else { *amount }))
     }
 
-    /// The promotion score that hafen gives a copy. None: nothing says that the copy on this node has the data.
+    /// The promotion score of the replica on `node`, for resources whose score comes from hafen and not from their
+    /// agent. None: the replica is not known to have the data.
     pub fn builtin_promotion_score(&self, resource: ResourceIdx, node: NodeIdx) -> Option<Score> {
         let resource_info = &self.resources[resource];
         let node_id = self.nodes[node].id;
@@ -108,13 +113,13 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Passes to the sink the penalty for each node on which files that a resource reads are invalid.
-    pub fn visit_invalid_file_parts(
+    /// Calls `sink` with a penalty for each node on which a file set that the resource reads is invalid.
+    pub fn visit_invalid_file_penalties(
         &self,
         resource: ResourceIdx,
         sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
     ) {
-        // The penalty must not ban the node.
+        // With Pacemaker's scoring any negative score bans a node. The penalty must not do that, so skip it.
         if self.quirks.has(Quirk::NegativeScoreBans) {
             return;
         }
@@ -130,7 +135,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// Passes to the sink the bans that protect replicated data and the disks of guests.
+    /// Calls `sink` with a ban for each node on which the resource could damage replicated data or a guest's disks.
     pub fn visit_data_bans(&self, resource: ResourceIdx, sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>)) {
         let resource_info = &self.resources[resource];
         if resource_info.file_set.is_none() {
@@ -144,7 +149,7 @@ impl<'a> PlanContext<'a> {
         let guest = self.spec.guests.all.get(resource_info.id);
         for (node, node_info) in self.nodes.iter_enumerated() {
             let live_claim = resource_info.claim_on(node);
-            // `rejoin` may throw data away, so it never runs without a primary to get them from.
+            // `rejoin` may discard the replica's data, so it runs only while a primary can supply the data again.
             if self.needs_rejoin(resource, node_info.id)
                 && !live_claim.is_some_and(|live_claim| live_claim.claim.is_running())
                 && self.state.serving_primary(resource_info.id).is_none()
@@ -171,8 +176,8 @@ impl<'a> PlanContext<'a> {
     }
 }
 
-/// Whether the files of a resource are still to be written on a node. Its systemd unit may be among them, so "not
-/// installed" means nothing yet.
+/// Whether the files of a resource are still to be written on a node. They may include its systemd unit, so a probe
+/// result "not installed" is not final yet.
 pub fn are_files_pending(spec: &Spec, state: &State, resource: &ResourceId, node: &NodeId) -> bool {
     let Some(file_set) = spec.files.of_resource(resource).filter(|file_set| file_set.eligible_nodes.contains_key(node))
     else {

@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// What the planner knows about one node.
 pub struct NodeInfo<'a> {
     pub id: &'a NodeId,
-    /// The node's document in the wanted spec, else the copy kept in the state.
+    /// The node's document from the spec. For a node that was removed from the spec, the document stored in the state.
     pub document: Option<&'a NodeDefinition>,
     pub state: Option<&'a NodeState>,
     pub availability: NodeAvailability,
@@ -34,7 +34,8 @@ pub struct NodeInfo<'a> {
     /// the lost quorum.
     pub fence_reason: Option<String>,
     pub fence_method: FenceMethod,
-    /// Its role runs resources. Before a resource starts anywhere, this node must report whether it runs there.
+    /// Whether the node's role allows it to run resources. Such a node must report on each resource before the resource
+    /// starts anywhere.
     pub can_run_resources: bool,
     /// Set for a remote node, which exists only as long as its connection runs.
     pub remote_access: Option<RemoteAccess>,
@@ -55,7 +56,7 @@ impl NodeInfo<'_> {
         self.is_unclean() && self.fence_method == FenceMethod::Device
     }
 
-    /// Whether the node must report on a resource before that starts anywhere.
+    /// Whether this node must report a probe result for a resource before the resource may start on any node.
     pub fn must_be_probed(&self) -> bool {
         self.can_run_resources && self.availability != NodeAvailability::Absent
     }
@@ -89,9 +90,9 @@ impl NodeInfo<'_> {
 pub enum NodeAvailability {
     Online,
     Joining,
-    /// Silent: any resource may still run there.
+    /// The node's heartbeats are missing. Any resource may still run there.
     Suspect,
-    /// The node never joined, has left, or was proven off.
+    /// The node was never a member of the cluster, has left it, or was proven off.
     Absent,
 }
 
@@ -99,11 +100,11 @@ pub enum NodeAvailability {
 #[derive(Debug, Clone)]
 pub enum UnavailableReason<'a> {
     /// The spec has no Node document for it.
-    Unlisted,
+    NoNodeDocument,
     Witness,
     NotOnline(NodeAvailability),
     Drained(&'a Override),
-    /// This resource failed there with `onFail: Standby`.
+    /// The named resource failed on the node, and has `onFail: Standby`.
     Standby(&'a ResourceId),
     Maintenance,
     ToBeFenced,
@@ -116,9 +117,9 @@ pub enum UnavailableReason<'a> {
 /// How a lost node could be proven off.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceMethod {
-    /// By a fencing attempt: the node has levels to try.
+    /// By a fencing attempt with one of the node's fencing levels.
     Device,
-    /// Without an attempt: its watchdog lease ends, or `assumeOff` applies.
+    /// By waiting: the node's watchdog lease ends, or the time in `assumeOff` passes.
     Timeout,
     Impossible(FenceObstacle),
 }
@@ -129,14 +130,14 @@ pub enum FenceObstacle {
     NoQuorum,
     FencingDisabled,
     NoDevices,
-    /// Fencing would protect nothing.
+    /// No resource is managed, so fencing would protect nothing.
     NothingManaged,
     /// The end of the node's watchdog lease would be no evidence. The text is from [`State::lease_expiry_wait`].
     LeaseUnusable(String),
 }
 
 impl FenceObstacle {
-    /// The reason for which instances wait while this node is lost.
+    /// Converts the obstacle into the reason that is shown for instances that wait for the lost `node`.
     pub fn to_reason(&self, node: &NodeId) -> Reason {
         let why = match self {
             Self::NoQuorum => "there is no quorum",
@@ -181,8 +182,9 @@ pub fn is_cluster_in_maintenance(state: &State) -> bool {
     })
 }
 
-/// Whether the flags of a record still count: they expire with the failure that set them.
-pub fn is_failure_remembered(spec: &Spec, state: &State, resource: &ResourceId, last_failure_ms: u64) -> bool {
+/// Whether a failure at `last_failure_ms` still counts. It expires after the resource's failure timeout, unless that
+/// timeout is zero.
+pub fn is_failure_unexpired(spec: &Spec, state: &State, resource: &ResourceId, last_failure_ms: u64) -> bool {
     let Some(resource) = spec.resources.get(resource) else { return false };
     let timeout_ms = resource.failure.timeout.as_millis() as u64;
     timeout_ms == 0 || state.now_ms < last_failure_ms.saturating_add(timeout_ms)
@@ -208,7 +210,7 @@ fn classify_node<'a>(
     let drain_override = overrides.iter().copied().find(|override_entry| evacuates_node(&override_entry.kind));
     let spec_document = spec.nodes.get(id);
     let unavailability = match (spec_document, availability, drain_override) {
-        (None, _, _) => Some(UnavailableReason::Unlisted),
+        (None, _, _) => Some(UnavailableReason::NoNodeDocument),
         (Some(document), _, _) if !document.role.runs_resources() => Some(UnavailableReason::Witness),
         (Some(_), NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent, _) => {
             Some(UnavailableReason::NotOnline(availability))
@@ -231,7 +233,7 @@ fn classify_node<'a>(
         remote_access: document.filter(|document| document.role == NodeRole::Remote).map(|_| RemoteAccess {
             connection: None,
             container: None,
-            is_reset: false,
+            is_container_reset: false,
         }),
     }
 }
@@ -298,8 +300,8 @@ pub fn is_watchdog(spec: &Spec, stored_document: Option<&NodeDocument>, device: 
 /// Marks the nodes that must be fenced whatever runs there.
 ///
 /// These are Online nodes with a failure that only fencing can end, nodes for which somebody requested fencing, and
-/// nodes that lost a ticket. Another node must be Online, unless `when` is `Always`. Without the quorum, `quorumLoss:
-/// Fence` marks every Online node.
+/// nodes that lost a ticket. A node is marked only if another node is Online to fence it, unless `fencing.when` is
+/// `Always`. Without the quorum, `quorumLoss: Fence` marks every Online node.
 pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     skip_fencing_if_unmanaged(ctx);
     let online_count = ctx.nodes.iter().filter(|node_info| node_info.availability == NodeAvailability::Online).count();
@@ -311,7 +313,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
     let fences_always = ctx.spec.cluster.fencing.when == FenceWhen::Always;
     let must_self_fence = must_fence_own_nodes(ctx);
     for (node, node_info) in ctx.nodes.iter_enumerated_mut() {
-        // A guest is not powered off: its container is restarted instead.
+        // A Pacemaker guest node is not powered off. Its container is restarted instead.
         let is_guest = node_info.remote_access.is_some_and(|access| access.container.is_some());
         if node_info.availability == NodeAvailability::Absent
             || node_info.fence_method != FenceMethod::Device
@@ -339,7 +341,7 @@ pub fn mark_nodes_to_fence(ctx: &mut PlanContext<'_>) {
 }
 
 impl PlanContext<'_> {
-    /// Why a claim with this failure waits for an operator.
+    /// The reason to show for a failed claim that only an operator can resolve.
     pub fn blocked_reason(&self, failure: &ClaimFailure, node: NodeIdx) -> Reason {
         let name = self.nodes[node].id;
         if failure.fence && !self.state.may_fence_for_failure(name) {
@@ -352,7 +354,7 @@ impl PlanContext<'_> {
     }
 }
 
-/// Whether this part of the cluster has lost the quorum and must therefore fence its own nodes (`quorumLoss: Fence`).
+/// Whether this network partition has lost the quorum and must therefore fence its own nodes (`quorumLoss: Fence`).
 fn must_fence_own_nodes(ctx: &PlanContext<'_>) -> bool {
     ctx.state.without_quorum && ctx.spec.cluster.quorum_loss == QuorumLoss::Fence
 }
@@ -388,8 +390,8 @@ fn requested_fencings(state: &State) -> BTreeMap<&NodeId, String> {
     fence_requests
 }
 
-/// By node: the failure for which it must be fenced. If no other node may run the resource, the resource is blocked
-/// instead.
+/// The nodes that must be fenced because an operation failed there, each with a description of the failure. If no other
+/// node may run the failed resource, the resource is blocked and its node is not fenced.
 fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> {
     let fences_always = ctx.spec.cluster.fencing.when == FenceWhen::Always;
     let mut failures = BTreeMap::new();
@@ -412,7 +414,7 @@ fn failures_needing_fencing(ctx: &PlanContext<'_>) -> BTreeMap<NodeIdx, String> 
 /// Applies `onFail: Standby`: the node gets no instances until the failure is cleaned up or expires.
 fn apply_standby<'a>(spec: &'a Spec, state: &'a State, nodes: &mut [NodeInfo<'a>]) {
     for (key, record) in state.history.iter().filter(|(_, record)| record.standby) {
-        if !is_failure_remembered(spec, state, &key.instance.resource, record.last_failure_ms) {
+        if !is_failure_unexpired(spec, state, &key.instance.resource, record.last_failure_ms) {
             continue;
         }
         if let Ok(node) = nodes.binary_search_by(|node| node.id.cmp(&key.node)) {

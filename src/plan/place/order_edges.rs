@@ -3,9 +3,9 @@
 //! Input: the [`PlanContext`]. Output: [`OrderEdge`]s in a fixed order, each with the rule that pairs up the instances.
 //!
 //! A group has started when its last member has, and it begins to stop with its last member. An order constraint on a
-//! group therefore binds one end of it, and the edges within the group cover the other members. If a group needs a
-//! resource, each member waits for that resource and stops before it. A resource that must run where another one is
-//! promoted also starts after that promotion.
+//! group therefore applies to its first or last member, and the edges within the group cover the other members. If a
+//! group needs a resource, each member waits for that resource and stops before it. A resource that must run where
+//! another one is promoted also starts after that promotion.
 
 use crate::index::ResourceIdx;
 use crate::pacemaker::quirks::Quirk;
@@ -24,13 +24,15 @@ pub struct OrderEdge {
     pub strength: OrderStrength,
     pub symmetric: bool,
     pub pairing: InstancePairing,
-    /// Edges with the same number are alternatives: one satisfied edge is enough.
-    pub alternative_set: Option<usize>,
-    /// How many copies of `first` are enough. None: one is enough, but copies that are starting are waited for.
+    /// Set if the order constraint lists alternatives for `first`. Edges with the same id are alternatives: one
+    /// satisfied edge is enough.
+    pub alternatives_id: Option<usize>,
+    /// How many replicas of `first` must run before `then` may start. None: one is enough, but `then` also waits for
+    /// replicas that are starting.
     pub min_instances: Option<u32>,
-    /// The constraint names both resources themselves, not a group or clone around them; or both are members of one
-    /// group.
-    pub is_direct: bool,
+    /// Whether the order constraint names both primitives themselves, not a group or clone that contains them. Also
+    /// true for the edges between the members of one group.
+    pub is_between_named_primitives: bool,
 }
 
 impl OrderEdge {
@@ -44,15 +46,17 @@ impl OrderEdge {
             strength: OrderStrength::Required,
             symmetric: true,
             pairing,
-            alternative_set: None,
+            alternatives_id: None,
             min_instances: None,
-            is_direct: true,
+            is_between_named_primitives: true,
         }
     }
 
     /// Whether `then` cannot run, or cannot be promoted, without `first`.
     pub fn is_requirement(&self) -> bool {
-        self.strength == OrderStrength::Required && brings_up(self.first_action) && brings_up(self.then_action)
+        self.strength == OrderStrength::Required
+            && is_start_or_promote(self.first_action)
+            && is_start_or_promote(self.then_action)
     }
 
     pub fn waits_for_promotion(&self) -> bool {
@@ -60,34 +64,35 @@ impl OrderEdge {
     }
 
     /// Whether `then` runs on top of `first`: it starts after `first` is up and stops before `first` stops.
-    pub fn is_stacked(&self) -> bool {
-        brings_up(self.first_action) && self.then_action == OrderAction::Start && self.symmetric
+    pub fn then_runs_on_top_of_first(&self) -> bool {
+        is_start_or_promote(self.first_action) && self.then_action == OrderAction::Start && self.symmetric
     }
 }
 
 /// Which instances of two ordered resources depend on each other.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InstancePairing {
-    /// Members of one copy of a group.
+    /// Instances with the same replica number: the members of one replica of a cloned group.
     SameInstance,
-    /// Interleaved clones: the copies on one node.
+    /// Replicas on the same node, as for clones with `interleave`.
     SameNode,
     All,
 }
 
-/// All orders between primitives: within groups, of containers, of the spec, and after promotions.
+/// Collects all order edges between primitives: those within groups, between containers and their contents, from the
+/// spec, and those implied by a colocation with a promoted replica.
 pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
     let mut orderings = Vec::new();
     for group in ctx.spec.groups.keys() {
         for pair in ctx.members(group).windows(2) {
-            let starts = OrderEdge::implied(pair[0], pair[1], InstancePairing::SameInstance);
-            orderings.push(starts);
+            let start_edge = OrderEdge::implied(pair[0], pair[1], InstancePairing::SameInstance);
+            orderings.push(start_edge);
             if ctx.is_promotable(pair[0]) {
                 orderings.push(OrderEdge {
                     first_action: OrderAction::Promote,
                     then_action: OrderAction::Promote,
                     strength: OrderStrength::Advisory,
-                    ..starts
+                    ..start_edge
                 });
             }
         }
@@ -96,9 +101,9 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
         orderings.push(OrderEdge::implied(container, contained, InstancePairing::All));
     }
     for (order_index, order) in ctx.spec.orders.values().enumerate() {
-        let alternative_set = (!order.alternatives.is_empty()).then_some(order_index);
-        for end in std::iter::once(&order.first).chain(&order.alternatives) {
-            let Some(ordering) = order_edge(ctx, order, end, alternative_set) else { continue };
+        let alternatives_id = (!order.alternatives.is_empty()).then_some(order_index);
+        for first_end in std::iter::once(&order.first).chain(&order.alternatives) {
+            let Some(ordering) = order_edge(ctx, order, first_end, alternatives_id) else { continue };
             orderings.push(ordering);
             add_later_member_edges(ctx, order, ordering, &mut orderings);
         }
@@ -109,8 +114,8 @@ pub fn order_edges(ctx: &PlanContext<'_>) -> Vec<OrderEdge> {
     orderings
 }
 
-/// Orders a resource after a promotion if it must run where that promotion happens, even if no order says so. An order
-/// in the opposite direction takes precedence.
+/// Adds implied orders: a resource that must run with a promoted replica starts after the promotion. No edge is added
+/// if an order in the opposite direction exists.
 fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>) {
     for colocation in ctx.spec.colocations.values() {
         let needs_same_node = colocation.strength == Strength::Required && colocation.node_label.is_none();
@@ -119,40 +124,45 @@ fn order_after_promotions(ctx: &PlanContext<'_>, orderings: &mut Vec<OrderEdge>)
         }
         let Some(first) = ctx.last_member_of(&colocation.with.resource) else { continue };
         let Some(then) = ctx.first_member_of(&colocation.resource.resource) else { continue };
-        if first == then || !ctx.is_promotable(first) || comes_after(orderings, first, then) {
+        if first == then || !ctx.is_promotable(first) || is_ordered_after(orderings, first, then) {
             continue;
         }
         orderings.push(OrderEdge {
             first_action: OrderAction::Promote,
             strength: OrderStrength::Advisory,
-            is_direct: false,
+            is_between_named_primitives: false,
             ..OrderEdge::implied(first, then, pairing_of(ctx, first, then))
         });
     }
 }
 
 /// Whether `resource` is ordered after `predecessor`, directly or through other resources.
-fn comes_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: ResourceIdx) -> bool {
+fn is_ordered_after(orderings: &[OrderEdge], resource: ResourceIdx, predecessor: ResourceIdx) -> bool {
     let mut visited = BTreeSet::from([resource]);
     let mut queue = vec![resource];
     while let Some(then) = queue.pop() {
-        let incoming = orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
-        queue.extend(incoming.map(|ordering| ordering.first));
+        let incoming_edges =
+            orderings.iter().filter(|ordering| ordering.then == then && visited.insert(ordering.first));
+        queue.extend(incoming_edges.map(|ordering| ordering.first));
     }
     visited.contains(&predecessor)
 }
 
-/// The edge for an order of the spec, from one of its alternatives. None: both ends are the same primitive.
+/// The edge from `first_end` to the `then` of an order constraint. `first_end` is the order's `first` or one of its
+/// alternatives. None: both ends are the same primitive.
 fn order_edge(
     ctx: &PlanContext<'_>,
     order: &Order,
-    end: &OrderEnd,
-    alternative_set: Option<usize>,
+    first_end: &OrderEnd,
+    alternatives_id: Option<usize>,
 ) -> Option<OrderEdge> {
     // A group has started when its last member has, and has stopped when its first member has.
-    let first =
-        if brings_up(end.action) { ctx.last_member_of(&end.resource)? } else { ctx.first_member_of(&end.resource)? };
-    let then = if brings_up(order.then.action) {
+    let first = if is_start_or_promote(first_end.action) {
+        ctx.last_member_of(&first_end.resource)?
+    } else {
+        ctx.first_member_of(&first_end.resource)?
+    };
+    let then = if is_start_or_promote(order.then.action) {
         ctx.first_member_of(&order.then.resource)?
     } else {
         ctx.last_member_of(&order.then.resource)?
@@ -160,66 +170,70 @@ fn order_edge(
     if first == then {
         return None;
     }
-    let min_instances = match ctx.spec.clones.get(&end.resource) {
+    let min_instances = match ctx.spec.clones.get(&first_end.resource) {
         Some(_) if order.any_copy => Some(1),
         Some(clone) => clone.min_running,
         None => None,
     };
     Some(OrderEdge {
         first,
-        first_action: end.action,
+        first_action: first_end.action,
         then,
         then_action: order.then.action,
         strength: order.strength,
         symmetric: order.symmetric,
-        // If a number of copies is enough, it does not matter where they run.
+        // If the order only needs a minimum number of replicas, it does not matter on which nodes they run.
         pairing: if min_instances.is_some() { InstancePairing::All } else { pairing_of(ctx, first, then) },
-        alternative_set,
+        alternatives_id,
         min_instances,
-        is_direct: [&end.resource, &order.then.resource].into_iter().all(|name| ctx.spec.resources.contains_key(name)),
+        is_between_named_primitives: [&first_end.resource, &order.then.resource]
+            .into_iter()
+            .all(|name| ctx.spec.resources.contains_key(name)),
     })
 }
 
-/// If a group needs a resource, makes each later member wait for it too, and stop before it. The edge of the first
-/// member is not enough: that member may already run without the resource, or may have stopped before the others.
+/// If a group needs a resource, adds an edge from that resource to each later member of the group. An edge to the first
+/// member alone is not enough: the first member may already run without the resource, or may have stopped before the
+/// other members.
 fn add_later_member_edges(ctx: &PlanContext<'_>, order: &Order, ordering: OrderEdge, orderings: &mut Vec<OrderEdge>) {
     if !ordering.is_requirement() || ordering.then_action != OrderAction::Start {
         return;
     }
     for member in ctx.members(&order.then.resource) {
         if member != ordering.then && member != ordering.first {
-            orderings.push(OrderEdge { then: member, is_direct: false, ..ordering });
+            orderings.push(OrderEdge { then: member, is_between_named_primitives: false, ..ordering });
         }
     }
 }
 
-fn brings_up(action: OrderAction) -> bool {
+fn is_start_or_promote(action: OrderAction) -> bool {
     matches!(action, OrderAction::Start | OrderAction::Promote)
 }
 
-/// Collects the requirements into sets of alternatives. A set is satisfied if one of its edges is.
-pub fn requirement_sets(orderings: &[OrderEdge]) -> Vec<Vec<&OrderEdge>> {
-    let mut sets: Vec<Vec<&OrderEdge>> = Vec::new();
-    let mut set_indexes = BTreeMap::new();
+/// Groups the mandatory order edges into lists of alternatives. A list is satisfied if one of its edges is. An edge
+/// without alternatives forms a list of its own.
+pub fn group_requirement_alternatives(orderings: &[OrderEdge]) -> Vec<Vec<&OrderEdge>> {
+    let mut alternative_lists: Vec<Vec<&OrderEdge>> = Vec::new();
+    let mut list_indexes = BTreeMap::new();
     for ordering in orderings.iter().filter(|ordering| ordering.is_requirement()) {
-        match ordering.alternative_set {
-            None => sets.push(vec![ordering]),
+        match ordering.alternatives_id {
+            None => alternative_lists.push(vec![ordering]),
             Some(order_index) => {
-                let set_index = *set_indexes.entry((order_index, ordering.then)).or_insert(sets.len());
-                if set_index == sets.len() {
-                    sets.push(Vec::new());
+                let list_index = *list_indexes.entry((order_index, ordering.then)).or_insert(alternative_lists.len());
+                if list_index == alternative_lists.len() {
+                    alternative_lists.push(Vec::new());
                 }
-                sets[set_index].push(ordering);
+                alternative_lists[list_index].push(ordering);
             }
         }
     }
-    sets
+    alternative_lists
 }
 
 fn pairing_of(ctx: &PlanContext<'_>, first: ResourceIdx, then: ResourceIdx) -> InstancePairing {
     match (ctx.resources[first].clone, ctx.resources[then].clone) {
         (Some(a), Some(b)) if a == b => InstancePairing::SameInstance,
-        // The setting of the dependant counts (Pacemaker Explained, "interleave").
+        // Only the `interleave` setting of the `then` clone counts, as in Pacemaker.
         (Some(_), Some(then)) if ctx.clones[then].spec.interleave => InstancePairing::SameNode,
         (Some(_) | None, Some(_) | None) => InstancePairing::All,
     }
@@ -241,15 +255,15 @@ mod tests {
             strength: OrderStrength::Required,
             symmetric: true,
             pairing: InstancePairing::All,
-            alternative_set: Some(0),
+            alternatives_id: Some(0),
             min_instances: None,
-            is_direct: false,
+            is_between_named_primitives: false,
         };
         let orderings = [edge(0, 2), edge(0, 3), edge(1, 2), edge(1, 3)];
-        let sets: Vec<Vec<(usize, usize)>> = requirement_sets(&orderings)
+        let alternative_lists: Vec<Vec<(usize, usize)>> = group_requirement_alternatives(&orderings)
             .iter()
             .map(|set| set.iter().map(|ordering| (ordering.first.index(), ordering.then.index())).collect())
             .collect();
-        assert_eq!(sets, [[(0, 2), (1, 2)], [(0, 3), (1, 3)]]);
+        assert_eq!(alternative_lists, [[(0, 2), (1, 2)], [(0, 3), (1, 3)]]);
     }
 }

@@ -1,11 +1,11 @@
-//! Decides which instances stay where they are, whatever the scores say.
+//! Decides which instances are pinned: they stay on their node, whatever the scores say.
 //!
-//! These are instances that may not be touched, instances whose claim nothing can end, and instances that wait for the
-//! next try of a failed live migration. This module also finds the node to which a resource sticks after it has moved,
-//! was moved by hand, or failed to move.
+//! An instance is pinned if it is unmanaged or blocked, if nothing can end its claim, or if it waits for the retry of a
+//! failed live migration. This module also finds the node to which a resource's stickiness applies after a move or a
+//! failed move.
 //!
-//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the copy that is kept, and why; None:
-//! the scores decide.
+//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the pinned placement with its reason, or
+//! None if the scores decide.
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -17,7 +17,8 @@ use hafen_model::{ActionKind, ExecStatus, FenceWhen, MultipleActive, Reason, Sco
 use hafen_state::{OverrideKind, Phase, SECTIONS_LEVEL};
 
 impl ResourceInfo<'_> {
-    /// Whether the resource can migrate live, and the log knows how to handle a failed migration (`claims::migration`).
+    /// Whether the resource can migrate live, and the cluster's feature level supports recovery from a failed
+    /// migration.
     pub fn can_migrate_live(&self, ctx: &PlanContext<'_>) -> bool {
         let is_supported = ctx.state.feature_level >= SECTIONS_LEVEL && !ctx.quirks.has(Quirk::MigrationAsMove);
         is_supported && self.spec.migratable && self.clone.is_none()
@@ -45,8 +46,8 @@ impl PlanContext<'_> {
             && (live_claim.claim.is_running() || self.state.needs_source_probe(live_claim.key))
     }
 
-    /// The node that counts as current for an uncloned resource, where its claims or its assignment may suggest
-    /// another.
+    /// The node that an uncloned resource should stick to after a failed move or during the cleanup of a migration.
+    /// None: its claims and its assignment decide as usual.
     fn effective_current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.state.feature_level < SECTIONS_LEVEL
@@ -58,12 +59,13 @@ impl PlanContext<'_> {
         }
         match resource_info.claims.as_slice() {
             [only_claim] => self.node_before_failed_move(resource, only_claim),
-            claims @ [_, _, ..] if resource_info.can_migrate_live(self) => self.running_end_of_migration(claims),
+            claims @ [_, _, ..] if resource_info.can_migrate_live(self) => self.node_running_after_migration(claims),
             [] | [_, _, ..] => None,
         }
     }
 
-    /// If this claim failed to start or to arrive: the node where the resource last ran without a failure.
+    /// The node on which the resource last ran without a failure, if `live_claim` is a failed start or a failed
+    /// incoming migration.
     fn node_before_failed_move(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<NodeIdx> {
         let failure = live_claim.claim.failure.as_ref()?;
         if !matches!(failure.action, ActionKind::Start | ActionKind::MigrateFrom) {
@@ -82,8 +84,8 @@ impl PlanContext<'_> {
         last_stop.map(|(_, node)| node)
     }
 
-    /// Of the claims that a migration has left, the node of the one that runs while the others end.
-    fn running_end_of_migration(&self, claims: &[LiveClaim<'_>]) -> Option<NodeIdx> {
+    /// The node on which the resource runs after a live migration, while its other claims are still ending.
+    fn node_running_after_migration(&self, claims: &[LiveClaim<'_>]) -> Option<NodeIdx> {
         if let Some(source) = claims.iter().find(|live_claim| self.state.needs_source_probe(live_claim.key)) {
             return Some(source.node);
         }
@@ -94,16 +96,19 @@ impl PlanContext<'_> {
 }
 
 impl Placer<'_, '_> {
-    /// Keeps an uncloned resource where it is if it may not be touched.
+    /// The placement of an uncloned resource that must stay as it is, for example because it is unmanaged or blocked.
+    /// None: the scores decide.
     pub fn pinned_placement(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
 
-        let lasting_claims =
+        let non_migrating_claims =
             resource_info.claims.iter().filter(|live_claim| !self.is_migrating_away(resource, live_claim));
-        if let Some(instance) = lasting_claims.clone().find_map(|live_claim| self.pin_for_claim(resource, live_claim)) {
+        if let Some(instance) =
+            non_migrating_claims.clone().find_map(|live_claim| self.pin_for_claim(resource, live_claim))
+        {
             return Some(instance);
         }
-        let current_node = lasting_claims.map(|live_claim| live_claim.node).next();
+        let current_node = non_migrating_claims.map(|live_claim| live_claim.node).next();
 
         let in_maintenance = current_node.is_some_and(|node| self.ctx.nodes[node].in_maintenance)
             || self.ctx.is_frozen_by_maintenance(resource);
@@ -114,7 +119,7 @@ impl Placer<'_, '_> {
             ));
         }
         if let Some(node) = self.ctx.drifted_node(resource) {
-            // A resource that is to be stopped has no assignment and gets none.
+            // Keep the current assignment. If the resource should be stopped, it has none and does not get one.
             return Some(PlacedInstance::pinned(
                 self.ctx.assigned_node(resource),
                 Reason::Drift { node: self.ctx.nodes[node].id.clone() },
@@ -144,30 +149,31 @@ impl Placer<'_, '_> {
     }
 
     /// Moves a resource's stickiness to the node that counts as its current one. Returns the scores and that node.
-    pub fn stick_to_current_node(
+    pub fn move_stickiness_to_current_node(
         &mut self,
         unit: UnitIdx,
         resource: ResourceIdx,
         own_scores: NodeScores,
     ) -> (NodeScores, Option<NodeIdx>) {
         let ctx = self.ctx;
-        let stuck_to_node = sticky_node(ctx, resource);
+        let default_sticky_node = sticky_node(ctx, resource);
         let Some(current_node) =
-            ctx.effective_current_node(resource).filter(|current_node| stuck_to_node != Some(*current_node))
+            ctx.effective_current_node(resource).filter(|current_node| default_sticky_node != Some(*current_node))
         else {
-            return (own_scores, stuck_to_node.or_else(|| ctx.current_node(resource)));
+            return (own_scores, default_sticky_node.or_else(|| ctx.current_node(resource)));
         };
         let stickiness = ctx.resources[resource].stickiness();
         let mut deltas = NodeScores::filled(Score::ZERO, own_scores.len());
         deltas[current_node] = stickiness;
-        if let Some(stuck_to_node) = stuck_to_node {
-            deltas[stuck_to_node] = -stickiness;
+        if let Some(default_sticky_node) = default_sticky_node {
+            deltas[default_sticky_node] = -stickiness;
         }
         self.trace_deltas(unit, &deltas, &ScoreSource::Stickiness);
         (add_scores(&own_scores, &deltas), Some(current_node))
     }
 
-    /// The scores without the bans that `is_ban_waived` ignores; None: there is no such ban.
+    /// A resource's node scores without the bans that come only from a failed live migration (see `is_ban_waived`).
+    /// None: there is no such ban.
     pub fn scores_without_waived_bans(&self, resource: ResourceIdx) -> Option<NodeScores> {
         if !self.ctx.resources[resource].history.iter().any(|(_, record)| record.is_migration_ban()) {
             return None;
@@ -184,8 +190,8 @@ impl Placer<'_, '_> {
         has_waived_ban.then_some(scores)
     }
 
-    /// Keeps a resource running where it is until the next try of a failed live migration, although it should leave.
-    /// Called if no other node can take it now. Does not apply if its node goes down.
+    /// Pins a resource to its current node until its failed live migration is retried. The placer calls this if no
+    /// other node can take the resource now. None: no retry is pending, or the current node is shutting down.
     pub fn pin_until_migration_retry(&self, resource: ResourceIdx) -> Option<PlacedInstance> {
         let resource_info = &self.ctx.resources[resource];
         let live_claim = resource_info.claims.iter().find(|live_claim| self.ctx.may_still_run(live_claim))?;
@@ -203,7 +209,8 @@ impl Placer<'_, '_> {
         Some(PlacedInstance::pinned(Some(live_claim.node), reason))
     }
 
-    /// Keeps a copy in place if nothing can end its claim now.
+    /// Pins an instance to the node of its claim if nothing can end the claim now. This happens after a blocking
+    /// failure, and on a lost node that is not going to be fenced.
     pub fn pin_for_claim(&self, resource: ResourceIdx, live_claim: &LiveClaim<'_>) -> Option<PlacedInstance> {
         let node_info = &self.ctx.nodes[live_claim.node];
         if node_info.is_unclean() && self.is_always_fenced(live_claim.node) {

@@ -1,11 +1,11 @@
-//! Chooses which copies of a promotable clone are promoted.
+//! Chooses which replicas of a promotable clone are promoted.
 //!
-//! Input: a [`Placer`] in which the clone is placed. Output: [`PlacedInstance::is_promoted`] of its copies.
+//! Input: a [`Placer`] in which the clone is placed. Output: [`PlacedInstance::is_promoted`] of its replicas.
 //!
 //! As in Pacemaker Explained, "Determining Which Instance is Promoted": the promotion score (the node attribute
-//! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A copy with a
-//! negative sum is never promoted, so without any score no copy is. The others are ranked by this sum plus the score of
-//! their node; then copies that are promoted already come first, then lower numbers.
+//! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A replica with a
+//! negative sum is never promoted, so without any score no replica is. The others are ranked by this sum plus the score
+//! of their node; then replicas that are promoted already come first, then lower numbers.
 
 use crate::index::{CloneIdx, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -20,18 +20,18 @@ use hafen_state::{OverrideKind, Phase};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// A copy that may be promoted. The better candidate sorts first.
+/// A replica that may be promoted. The better candidate sorts first.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct PromotionCandidate {
     score: Reverse<Score>,
     is_promoted_now: Reverse<bool>,
     number: u32,
-    /// The position of the copy among the placed ones.
+    /// The index of the replica in the clone's list of placed instances.
     position: usize,
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// Promotes the best copies of a placed unit, if it is a promotable clone.
+    /// Promotes the best replicas of `unit`, if it is a promotable clone. Its replicas must be placed already.
     pub fn choose_roles(&mut self, unit: UnitIdx) {
         let PlacementUnit::Clone(clone) = self.ctx.units[unit] else { return };
         let Some(promotable) = self.ctx.clones[clone].spec.promotable else { return };
@@ -44,8 +44,8 @@ impl<'a> Placer<'_, 'a> {
                 continue;
             }
             let Some(mut score) = self.promotion_score(unit, clone, instance, node) else { continue };
-            // In a bundle the score of the node does not count, because nothing is known of the nodes inside
-            // containers.
+            // In a bundle the host's score does not count. The replica runs on the guest node inside the container, and
+            // that node has no score.
             if self.ctx.clones[clone].bundle.is_none() {
                 score += node_scores[node];
             }
@@ -70,21 +70,22 @@ impl<'a> Placer<'_, 'a> {
         self.placements[unit] = Some(instances);
     }
 
-    /// The scores of a clone's nodes, with those of colocated units. They rank the copies that may be promoted.
+    /// The node scores of a clone, including colocations. They are added to the promotion scores to rank the replicas.
     fn promotion_node_scores(&mut self, unit: UnitIdx, clone: CloneIdx) -> NodeScores {
         let own_scores = self.clone_base_scores(clone);
         if self.ctx.quirks.has(Quirk::PromotionColocations) {
-            // For Pacemaker, the clone's own primaries decide only where the copies run.
-            return add_scores(&own_scores, &self.promotion_attraction(unit));
+            // For Pacemaker, the resources that this clone is colocated with decide only where its replicas run. They
+            // do not affect which replica is promoted.
+            return add_scores(&own_scores, &self.promotion_scores_from_dependants(unit));
         }
-        // The trace has these parts already, from the placement of the copies.
+        // Switch tracing off: these score parts were already recorded when the replicas were placed.
         let trace = self.trace.take();
         let scores = self.combined_scores(unit, own_scores);
         self.trace = trace;
         scores
     }
 
-    /// The promotion score of a copy. None: it may not be promoted.
+    /// The promotion score of a replica. None: it may not be promoted.
     fn promotion_score(
         &mut self,
         unit: UnitIdx,
@@ -94,12 +95,12 @@ impl<'a> Placer<'_, 'a> {
     ) -> Option<Score> {
         let is_traced = self.is_traced(unit);
         let mut score = Score::ZERO;
-        let mut eligibility = Score::ZERO;
+        let mut eligibility_score = Score::ZERO;
         let mut traced_parts = Vec::new();
         self.visit_promotion_parts(unit, clone, instance, node, &mut |delta, source| {
             score += delta;
             if affects_eligibility(self.ctx, delta, &source) {
-                eligibility += delta;
+                eligibility_score += delta;
             }
             if is_traced {
                 traced_parts.push((delta, source));
@@ -108,7 +109,7 @@ impl<'a> Placer<'_, 'a> {
         if let Some(trace) = self.trace_of(unit) {
             trace.promotion_parts.push((instance.number, traced_parts));
         }
-        (eligibility >= Score::ZERO).then_some(score)
+        (eligibility_score >= Score::ZERO).then_some(score)
     }
 
     /// The sum of the members' promotion attributes on a node; None: no member has one.
@@ -133,7 +134,7 @@ impl<'a> Placer<'_, 'a> {
         let own_number = if clone_info.spec.globally_unique && !is_scored_by_host { number } else { None };
         let attribute = promotion_attribute_name(ctx.resources[member].id, own_number);
         let mut value = ctx.label(node, &attribute);
-        // The promotion score of a copy inside a container moves with the container, so it may be stored on another
+        // The promotion score of a replica inside a container moves with the container, so it may be stored on another
         // node.
         if value.is_none() && clone_info.bundle.is_some() && own_number.is_some() {
             value = ctx.nodes.indexes().find_map(|other_node| ctx.label(other_node, &attribute));
@@ -141,7 +142,7 @@ impl<'a> Placer<'_, 'a> {
         Score::parse(value?)
     }
 
-    /// Passes every part of a copy's promotion score to the sink.
+    /// Passes every part of a replica's promotion score to the sink.
     fn visit_promotion_parts(
         &self,
         unit: UnitIdx,
@@ -159,7 +160,7 @@ impl<'a> Placer<'_, 'a> {
             .iter()
             .all(|member| self.ctx.spec.files.decides_roles(self.ctx.resources[*member].id));
         match attribute_score {
-            Some(score) if hafen_decides_roles => sink(score, ScoreSource::HasData),
+            Some(score) if hafen_decides_roles => sink(score, ScoreSource::BuiltinPromotionScore),
             Some(score) => sink(score, ScoreSource::PromotionScore(Some(self.promotion_attribute_names(clone)))),
             None => sink(Score::new(-1), ScoreSource::PromotionScore(None)),
         }
@@ -171,7 +172,8 @@ impl<'a> Placer<'_, 'a> {
                 }
                 let is_required = location.strength == Strength::Required;
                 if self.location_selects_instance(location, clone, instance, node, document) {
-                    // Without a score from the agent the copy has -1. A required location makes up for that.
+                    // A replica without a promotion score from its agent starts at -1. A required Location adds 1 to
+                    // cancel that.
                     let bonus = Score::new(i64::from(attribute_score.is_none() && is_required));
                     sink(bonus + location.score(|name| self.ctx.label(node, name)), ScoreSource::Location(name));
                 } else if is_required {
@@ -182,8 +184,8 @@ impl<'a> Placer<'_, 'a> {
         self.visit_promotion_colocations(unit, node, attribute_score.is_some(), sink);
     }
 
-    /// Whether a location constraint selects the node of a copy. In a bundle that is the node inside the container, of
-    /// which only the name is known.
+    /// Whether a location constraint selects the node of a replica. In a bundle that is the node inside the container,
+    /// of which only the name is known.
     fn location_selects_instance(
         &self,
         location: &Location,
@@ -200,7 +202,7 @@ impl<'a> Placer<'_, 'a> {
         location.nodes.matches(&inner_node, &BTreeMap::new(), &label_of, self.ctx.now_secs())
     }
 
-    /// Why a copy must not be promoted, whatever the scores say.
+    /// Why a replica must not be promoted, whatever the scores say.
     fn promotion_ban(&self, clone: CloneIdx, instance: &PlacedInstance, node: NodeIdx) -> Option<PromotionBan> {
         let ctx = self.ctx;
         let members = &ctx.clones[clone].members;
@@ -221,7 +223,7 @@ impl<'a> Placer<'_, 'a> {
         if self.awaits_moved_primary(clone, node) {
             return Some(PromotionBan::MovePending);
         }
-        if instance.running_members < members.len() {
+        if instance.running_member_count < members.len() {
             return Some(PromotionBan::MembersMissing);
         }
         for &member in members {
@@ -232,8 +234,9 @@ impl<'a> Placer<'_, 'a> {
         None
     }
 
-    /// Whether nothing is promoted, and the copy that an operator's move names is still starting on another node.
-    /// Otherwise the copy that starts first would get the role.
+    /// Whether a promotion on `node` must wait, because an operator has moved the promoted role to another node whose
+    /// replica is still starting. Without this wait, the replica that starts first would be promoted. Applies only
+    /// while no replica is promoted.
     fn awaits_moved_primary(&self, clone: CloneIdx, node: NodeIdx) -> bool {
         let ctx = self.ctx;
         let Some(first_member) = ctx.clones[clone].members.first().map(|first_member| &ctx.resources[*first_member])
@@ -261,7 +264,8 @@ impl<'a> Placer<'_, 'a> {
         names.join(" + ")
     }
 
-    /// Adds the effect of colocations that name the promoted role, with this clone on either end.
+    /// Calls `sink` with the effect of each colocation that involves the promoted role of this clone, as dependant or
+    /// as primary.
     fn visit_promotion_colocations(
         &self,
         unit: UnitIdx,
@@ -277,7 +281,7 @@ impl<'a> Placer<'_, 'a> {
             let is_satisfied = self.nodes_satisfying(colocation)[node];
             let source = ScoreSource::Primary(colocation.name);
             if self.ctx.quirks.has(Quirk::PromotionColocations) && colocation.score > Score::ZERO {
-                sink(self.attraction_to_primary(colocation, node, is_satisfied, has_agent_score), source);
+                sink(self.promotion_colocation_score(colocation, node, is_satisfied, has_agent_score), source);
             } else if is_satisfied && !colocation.score.is_infinite() {
                 sink(colocation.score, source);
             } else if !is_satisfied && colocation.score.is_infinite() {
@@ -307,34 +311,35 @@ impl<'a> Placer<'_, 'a> {
     }
 }
 
-/// Whether a copy is promoted on its node. For Pacemaker, a copy that moves counts too.
+/// Whether a replica is promoted now on the node where it is placed. With Pacemaker's scoring, being promoted on any
+/// node counts.
 fn is_currently_promoted(ctx: &PlanContext<'_>, clone: CloneIdx, instance: &PlacedInstance) -> bool {
-    let any_node_counts = ctx.quirks.has(Quirk::PromotionColocations);
+    let accepts_any_node = ctx.quirks.has(Quirk::PromotionColocations);
     let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, instance.number));
     claims.any(|live_claim| {
-        live_claim.claim.role == Role::Promoted && (any_node_counts || Some(live_claim.node) == instance.node)
+        live_claim.claim.role == Role::Promoted && (accepts_any_node || Some(live_claim.node) == instance.node)
     })
 }
 
 fn was_demoted_after_failure(ctx: &PlanContext<'_>, resource: ResourceIdx, node: NodeIdx) -> bool {
     let mut records = ctx.resources[resource].history.iter();
     records.any(|(record_node, record)| {
-        *record_node == node && record.demoted && ctx.is_failure_remembered(resource, record)
+        *record_node == node && record.demoted && ctx.is_failure_unexpired(resource, record)
     })
 }
 
-/// Whether a part of a promotion score decides if the copy may be promoted. The other parts only rank the copies.
+/// Whether a part of a promotion score decides if the replica may be promoted. The other parts only rank the replicas.
 fn affects_eligibility(ctx: &PlanContext<'_>, delta: Score, source: &ScoreSource<'_>) -> bool {
     match source {
-        ScoreSource::PromotionScore(_) | ScoreSource::HasData | ScoreSource::PromotionBanned(_) => true,
+        ScoreSource::PromotionScore(_) | ScoreSource::BuiltinPromotionScore | ScoreSource::PromotionBanned(_) => true,
         ScoreSource::Location(_) => delta >= Score::ZERO || !ctx.score_allows_placement(delta),
         ScoreSource::Primary(_) => delta.is_never() || ctx.quirks.has(Quirk::PromotionColocations),
         _ => false,
     }
 }
 
-/// The node attribute in which an agent stores the promotion score of a resource. Each copy of a globally unique clone
-/// has its own, with its `number`.
+/// The node attribute in which an agent stores the promotion score of a resource. Each replica of a globally unique
+/// clone has its own, with its `number`.
 pub fn promotion_attribute_name(resource: &ResourceId, number: Option<u32>) -> String {
     match number {
         Some(number) => format!("master-{resource}:{number}"),

@@ -56,7 +56,7 @@ impl Placer<'_, '_> {
     }
 }
 
-/// Why an instance with this claim, or with none, gets a node.
+/// The reason for assigning an instance to `node`. `live_claim` is the instance's current claim, if it has one.
 pub fn reason_for_node(
     ctx: &PlanContext<'_>,
     resource: ResourceIdx,
@@ -71,7 +71,7 @@ pub fn reason_for_node(
     }
 }
 
-/// Names the operator who set an override, and their reason.
+/// The [`Reason`] for an override, with the operator who set it and the operator's comment.
 pub fn override_reason(override_entry: &Override) -> Reason {
     Reason::Override { by: override_entry.by.clone(), reason: override_entry.reason.clone() }
 }
@@ -90,7 +90,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
         }
         has_reason = true;
         reason = match source {
-            ScoreSource::Unavailable(UnavailableReason::Drained(_) | UnavailableReason::Unlisted) => {
+            ScoreSource::Unavailable(UnavailableReason::Drained(_) | UnavailableReason::NoNodeDocument) => {
                 Reason::Draining { node: node_info.id.clone() }
             }
             ScoreSource::Override(override_entry) => override_reason(override_entry),
@@ -110,7 +110,7 @@ pub fn reason_for_leaving(ctx: &PlanContext<'_>, resource: ResourceIdx, current_
             | ScoreSource::Diverged
             | ScoreSource::DiskBusy(_)
             | ScoreSource::DiskReplicaUnusable(..)
-            | ScoreSource::HasData
+            | ScoreSource::BuiltinPromotionScore
             | ScoreSource::Capacity
             | ScoreSource::Primary(_)
             | ScoreSource::Dependant(_)

@@ -9,19 +9,20 @@
 use crate::index::{ColocationIdx, IndexVec, NodeIdx, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
-use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::compat::PartnerState;
 use hafen_model::{OrderAction, Reason, Role};
 use hafen_state::{Precondition, PreconditionPhase};
 use std::collections::BTreeSet;
 
-/// Applies all rules until nothing changes.
+/// Revokes placements and promotions whose requirements are not met, and repeats until nothing changes.
 ///
-/// Each round revokes at least one instance or promotion, so the loop ends. After the first round, it checks only
-/// rules that depend on a unit that changed.
+/// Each round revokes at least one instance or promotion, so the loop ends. Later rounds check only the rules that
+/// depend on a placement unit that changed.
 pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]) {
-    let mut rules: Vec<PlacementRule<'_>> = requirement_sets(orderings).into_iter().map(PlacementRule::Order).collect();
+    let mut rules: Vec<PlacementRule<'_>> =
+        group_requirement_alternatives(orderings).into_iter().map(PlacementRule::Order).collect();
     let available_nodes = placer.ctx.nodes.iter_enumerated().filter(|(_, node_info)| node_info.is_available());
     rules.extend(available_nodes.filter_map(|(node, node_info)| {
         Some(PlacementRule::RemoteConnection(node, node_info.remote_access?.connection?))
@@ -43,25 +44,25 @@ pub fn enforce_requirements(placer: &mut Placer<'_, '_>, orderings: &[OrderEdge]
             rules_by_unit[unit].push(rule_index);
         }
     }
-    let mut pending: BTreeSet<usize> = (0..rules.len()).collect();
-    let mut next_round = BTreeSet::new();
-    while !pending.is_empty() {
-        while let Some(rule_index) = pending.pop_first() {
+    let mut pending_rules: BTreeSet<usize> = (0..rules.len()).collect();
+    let mut next_round_rules = BTreeSet::new();
+    while !pending_rules.is_empty() {
+        while let Some(rule_index) = pending_rules.pop_first() {
             for unit in rules[rule_index].enforce(placer) {
                 for &affected_rule in &rules_by_unit[unit] {
                     if affected_rule > rule_index {
-                        pending.insert(affected_rule);
+                        pending_rules.insert(affected_rule);
                     } else {
-                        next_round.insert(affected_rule);
+                        next_round_rules.insert(affected_rule);
                     }
                 }
             }
         }
-        std::mem::swap(&mut pending, &mut next_round);
+        std::mem::swap(&mut pending_rules, &mut next_round_rules);
     }
 }
 
-/// A condition without which a unit, or some of its members, cannot run.
+/// A condition without which a placement unit, or some of its members, cannot run.
 enum PlacementRule<'l> {
     /// At least one of these orders must be satisfied.
     Order(Vec<&'l OrderEdge>),
@@ -69,12 +70,12 @@ enum PlacementRule<'l> {
     Colocation(ColocationIdx),
     /// A remote node needs its connection.
     RemoteConnection(NodeIdx, ResourceIdx),
-    /// The members of a group start only if all of them can run. Those that ran before go on.
+    /// The members of a group start only if all of them can run. Members that were already running keep running.
     WholeGroup(Vec<ResourceIdx>),
 }
 
 impl PlacementRule<'_> {
-    /// The units that the rule depends on.
+    /// The placement units that the rule depends on.
     fn input_units(&self, placer: &Placer<'_, '_>) -> Vec<UnitIdx> {
         match self {
             Self::Order(alternatives) => {
@@ -90,7 +91,7 @@ impl PlacementRule<'_> {
         }
     }
 
-    /// Applies the rule. Returns the units that lost an instance or a promotion.
+    /// Applies the rule. Returns the placement units that lost an instance or a promotion.
     fn enforce(&self, placer: &mut Placer<'_, '_>) -> Vec<UnitIdx> {
         match self {
             Self::Order(alternatives) => enforce_order(placer, alternatives).into_iter().collect(),
@@ -101,7 +102,8 @@ impl PlacementRule<'_> {
     }
 }
 
-/// The facts that must hold before a member of one copy starts, and those before it is promoted.
+/// What must be running or promoted before an instance may act. Returns two lists: the preconditions of its start, and
+/// those of its promotion.
 pub fn preconditions(
     placer: &Placer<'_, '_>,
     requirements: &[(&OrderEdge, PlacedPredecessors)],
@@ -109,29 +111,29 @@ pub fn preconditions(
 ) -> (Vec<Precondition>, Vec<Precondition>) {
     let mut before_start = Vec::new();
     let mut before_promote = Vec::new();
-    let mut satisfied_sets = BTreeSet::new();
+    let mut satisfied_alternatives_ids = BTreeSet::new();
     for (ordering, predecessors) in requirements {
-        if ordering.alternative_set.is_some() && satisfied_sets.contains(&ordering.alternative_set) {
+        if ordering.alternatives_id.is_some() && satisfied_alternatives_ids.contains(&ordering.alternatives_id) {
             continue;
         }
         let Some((number, node)) = predecessors.predecessor_for(ordering, instance) else { continue };
-        satisfied_sets.insert(ordering.alternative_set);
+        satisfied_alternatives_ids.insert(ordering.alternatives_id);
         let first_id = placer.ctx.instance_id(ordering.first, number);
         let phase =
             if ordering.waits_for_promotion() { PreconditionPhase::Promoted } else { PreconditionPhase::Running };
-        let fact = Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase };
-        let facts = match ordering.then_action {
+        let precondition = Precondition { instance: first_id, node: Some(placer.ctx.nodes[node].id.clone()), phase };
+        let action_preconditions = match ordering.then_action {
             OrderAction::Promote => &mut before_promote,
             OrderAction::Start | OrderAction::Stop | OrderAction::Demote => &mut before_start,
         };
-        if !facts.contains(&fact) {
-            facts.push(fact);
+        if !action_preconditions.contains(&precondition) {
+            action_preconditions.push(precondition);
         }
     }
     (before_start, before_promote)
 }
 
-/// The copies that run the `first` resource of an order, each as number and node.
+/// The placed instances of an order's `first` resource, sorted both by replica number and by node for fast lookup.
 pub struct PlacedPredecessors {
     by_number: Vec<(Option<u32>, NodeIdx)>,
     by_node: Vec<(NodeIdx, Option<u32>)>,
@@ -141,17 +143,19 @@ impl PlacedPredecessors {
     pub fn new(placer: &Placer<'_, '_>, ordering: &OrderEdge) -> Self {
         let unit = placer.ctx.unit_of_resource[ordering.first];
         let position = placer.ctx.position_in_unit(ordering.first);
-        let running = placer.placements[unit].iter().flatten().filter(|instance| {
-            instance.running_members > position && (!ordering.waits_for_promotion() || instance.is_promoted)
+        let running_instances = placer.placements[unit].iter().flatten().filter(|instance| {
+            instance.running_member_count > position && (!ordering.waits_for_promotion() || instance.is_promoted)
         });
-        let mut by_number: Vec<_> = running.filter_map(|instance| Some((instance.number, instance.node?))).collect();
+        let mut by_number: Vec<_> =
+            running_instances.filter_map(|instance| Some((instance.number, instance.node?))).collect();
         let mut by_node: Vec<_> = by_number.iter().map(|(number, node)| (*node, *number)).collect();
         by_number.sort_unstable();
         by_node.sort_unstable();
         Self { by_number, by_node }
     }
 
-    /// The instance of `first` that a copy needs: preferably the one on the copy's own node.
+    /// The instance of the order's `first` resource that `instance` depends on, as replica number and node. One on the
+    /// same node is preferred.
     fn predecessor_for(&self, ordering: &OrderEdge, instance: &PlacedInstance) -> Option<(Option<u32>, NodeIdx)> {
         match ordering.pairing {
             InstancePairing::All if self.by_number.len() < ordering.min_instances.unwrap_or(1) as usize => None,
@@ -193,7 +197,7 @@ fn enforce_order(placer: &mut Placer<'_, '_>, alternatives: &[&OrderEdge]) -> Op
     })
 }
 
-/// Whether a copy already runs on its assigned node, and is promoted there if its promotion is in question.
+/// Whether an instance already runs on its assigned node. With `Revocation::Promotion`, it must also be promoted there.
 fn runs_as_placed(
     ctx: &PlanContext<'_>,
     resource: ResourceIdx,
@@ -236,7 +240,8 @@ fn enforce_connection(placer: &mut Placer<'_, '_>, node: NodeIdx, connection: Re
     changed_units
 }
 
-/// Revokes the members that never ran, if another member that should run has no node.
+/// Keeps a group from starting in part. If a member that should run has no node, this revokes the placements of the
+/// members that were not running before.
 fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Vec<UnitIdx> {
     let ctx = placer.ctx;
     if ctx.resources[members[0]].clone.is_some() {
@@ -251,7 +256,7 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> 
     let reason = Reason::colocation_partner_missing(ctx.resources[missing_member].id, PartnerState::RunsNowhere);
     let mut changed_units = Vec::new();
     for &member in members {
-        if !has_run(ctx, member, None) {
+        if !was_running_before(ctx, member, None) {
             let unit = ctx.unit_of_resource[member];
             changed_units.extend(revoke_placements(
                 placer,
@@ -266,7 +271,8 @@ fn enforce_whole_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> 
     changed_units
 }
 
-/// Revokes the copies of a group that never ran and lack a member that should run.
+/// Keeps the replicas of a cloned group from starting in part. Revokes each replica that was not running before and
+/// lacks a member that should run.
 fn enforce_whole_cloned_group(placer: &mut Placer<'_, '_>, members: &[ResourceIdx]) -> Option<UnitIdx> {
     let ctx = placer.ctx;
     let unit = ctx.unit_of_resource[members[0]];
@@ -281,7 +287,7 @@ fn enforce_whole_cloned_group(placer: &mut Placer<'_, '_>, members: &[ResourceId
         || reason.clone(),
         |instance| {
             first_missing_member(ctx, members, instance).is_none()
-                || members.iter().any(|member| has_run(ctx, *member, instance.number))
+                || members.iter().any(|member| was_running_before(ctx, *member, instance.number))
         },
     )
 }
@@ -291,23 +297,28 @@ fn first_missing_member(
     members: &[ResourceIdx],
     instance: &PlacedInstance,
 ) -> Option<ResourceIdx> {
-    members.iter().copied().skip(instance.running_members).find(|member| ctx.resources[*member].stop_reason.is_none())
+    members
+        .iter()
+        .copied()
+        .skip(instance.running_member_count)
+        .find(|member| ctx.resources[*member].stop_reason.is_none())
 }
 
-/// Whether an instance has a claim. After a failover it has none, so its last assignment counts too.
-fn has_run(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Option<u32>) -> bool {
+/// Whether an instance was running before this plan: it has a claim or a committed assignment. The assignment counts
+/// because a failover ends the claim.
+fn was_running_before(ctx: &PlanContext<'_>, resource: ResourceIdx, number: Option<u32>) -> bool {
     !ctx.claims_of(resource, number).is_empty() || ctx.assignment.contains_key(&ctx.instance_id(resource, number))
 }
 
-/// What a copy loses if a requirement is not met.
+/// What a replica loses if a requirement is not met.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Revocation {
     Placement,
     Promotion,
 }
 
-/// Revokes the copies of a unit that are not satisfied, from the member at `from_position` on. Returns the unit if
-/// anything changed.
+/// Revokes the placement or promotion of each instance of `unit` for which `is_satisfied` is false. In a cloned group,
+/// only the members from `from_position` on lose their node. Returns the placement unit if anything changed.
 fn revoke_placements(
     placer: &mut Placer<'_, '_>,
     unit: UnitIdx,
@@ -320,7 +331,7 @@ fn revoke_placements(
     for instance in placer.placements[unit].iter_mut().flatten() {
         let is_affected = !instance.is_pinned
             && instance.node.is_some()
-            && instance.running_members > from_position
+            && instance.running_member_count > from_position
             && (revocation == Revocation::Placement || instance.is_promoted);
         if !is_affected || is_satisfied(instance) {
             continue;
@@ -328,7 +339,7 @@ fn revoke_placements(
         changed_unit = Some(unit);
         instance.is_promoted = false;
         if revocation == Revocation::Placement {
-            instance.running_members = from_position;
+            instance.running_member_count = from_position;
             if from_position == 0 {
                 instance.node = None;
                 instance.reason = make_reason();

@@ -1,4 +1,4 @@
-//! The capacity that instances keep on their nodes while other units are placed.
+//! The capacity that instances keep on their nodes while other placement units are placed.
 //!
 //! Units are placed one after the other. Without reservations, a service of a lost node would take the capacity of a
 //! healthy one whose turn comes later. For the same reason, a unit avoids nodes from which a `Forbidden` colocation
@@ -13,17 +13,17 @@ use hafen_model::Score;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Amounts of capacity, by their names.
+/// An amount for each kind of capacity, such as `cpu` or `memory`.
 pub type CapacityAmounts<'a> = BTreeMap<&'a str, i64>;
 
-/// The capacity for one instance of a resource on a node.
+/// Capacity that is reserved on a node for one instance of a resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Reservation {
     pub resource: ResourceIdx,
     pub node: NodeIdx,
 }
 
-/// The reservations of the units that are not placed yet.
+/// The reservations of the placement units that are not placed yet.
 #[derive(Default)]
 pub struct Reservations<'a> {
     by_unit: BTreeMap<UnitIdx, Vec<Reservation>>,
@@ -36,7 +36,7 @@ impl<'a> Reservations<'a> {
         self.by_node.get(&node).and_then(|amounts| amounts.get(kind)).copied().unwrap_or(0)
     }
 
-    /// How much these units have reserved, by node.
+    /// How much these placement units have reserved, by node.
     pub fn amounts_of_units(&self, ctx: &PlanContext<'a>, units: &[UnitIdx]) -> BTreeMap<NodeIdx, CapacityAmounts<'a>> {
         let mut by_node = BTreeMap::new();
         for reservation in units.iter().filter_map(|unit| self.by_unit.get(unit)).flatten() {
@@ -45,11 +45,11 @@ impl<'a> Reservations<'a> {
         by_node
     }
 
-    /// Ends the reservations of a unit, because it is being placed.
+    /// Ends the reservations of a placement unit, because it is being placed.
     pub fn release(&mut self, ctx: &PlanContext<'a>, unit: UnitIdx) {
         for Reservation { resource, node } in self.by_unit.remove(&unit).unwrap_or_default() {
-            let negated = ctx.utilization(resource).map(|(kind, amount)| (kind, amount.saturating_neg()));
-            add_amounts(self.by_node.entry(node).or_default(), negated);
+            let negated_amounts = ctx.utilization(resource).map(|(kind, amount)| (kind, amount.saturating_neg()));
+            add_amounts(self.by_node.entry(node).or_default(), negated_amounts);
         }
     }
 }
@@ -61,7 +61,8 @@ pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator
     }
 }
 
-/// A running resource that would have to leave its node if its primary came there.
+/// A running resource that a `Forbidden` colocation would evict from `node` if the colocation's primary were placed
+/// there.
 struct EvictedDependant {
     node: NodeIdx,
     resource: ResourceIdx,
@@ -69,7 +70,7 @@ struct EvictedDependant {
 }
 
 impl Placer<'_, '_> {
-    /// Makes these reservations in their order, as far as the nodes have room for them.
+    /// Reserves capacity for each entry in turn. Skips entries whose node has no room left.
     pub fn reserve(&mut self, reservations: &[Reservation]) {
         for &reservation in reservations {
             let Reservation { resource, node } = reservation;
@@ -80,8 +81,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Reservations for the instances that are assigned to a node or run there, and may stay. Those that cannot leave
-    /// come first, then the more important ones.
+    /// Reservations for the instances that are assigned to a node or run there, and may stay. Unmanaged instances come
+    /// first, because they cannot leave. The rest are sorted by priority.
     pub fn current_reservations(&self) -> Vec<Reservation> {
         let ctx = self.ctx;
         let mut reservations = Vec::new();
@@ -110,50 +111,54 @@ impl Placer<'_, '_> {
         reservations
     }
 
-    /// Excludes the nodes on which a service runs that would have to leave because of this unit. The unit evicts
-    /// only services that are not more important, only if no other node is as good, and not before it needs a node.
-    pub fn protect_dependants(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
+    /// Bans `unit` from the nodes where a `Forbidden` colocation would make it evict a running service.
+    ///
+    /// A node stays allowed only if three conditions hold: the service's priority is not higher than the placement
+    /// unit's, no other node is as good for the unit, and the unit does not still wait for fencing.
+    pub fn ban_nodes_that_need_eviction(&mut self, unit: UnitIdx, mut scores: NodeScores) -> NodeScores {
         let ctx = self.ctx;
         let PlacementUnit::Primitive(resource) = ctx.units[unit] else { return scores };
         if self.ctx.quirks.has(Quirk::NoReservations) {
             return scores;
         }
-        let mut evicted = self.dependants_evicted_by(unit, resource);
-        // An infinite score means that an operator has moved the unit to that node.
-        evicted.retain(|dependant| !scores[dependant.node].is_infinite());
-        if evicted.is_empty() || !self.has_allowed_node(&scores) {
+        let mut evicted_dependants = self.dependants_evicted_by(unit, resource);
+        // An infinite score means that an operator has moved the placement unit to that node.
+        evicted_dependants.retain(|dependant| !scores[dependant.node].is_infinite());
+        if evicted_dependants.is_empty() || !self.has_allowed_node(&scores) {
             return scores;
         }
         let mut other_node_scores = scores.clone();
-        for dependant in &evicted {
+        for dependant in &evicted_dependants {
             other_node_scores[dependant.node] = Score::NEVER;
         }
         if !ctx.awaits_fencing(resource) {
-            // A node that it prefers by more than its stickiness would draw it there later anyway.
+            // A placement unit that is not running would gain stickiness on another node. If it prefers the service's
+            // node by more than that, it would move there later anyway, so allow the eviction now.
             let is_running = scores.indexes().any(|node| ctx.runs_on(resource, node) && !scores[node].is_never());
             let stickiness =
                 Score::new(if is_running { 0 } else { i64::from(ctx.resources[resource].spec.stickiness) });
             let best_other_score = other_node_scores.iter().max().map_or(Score::NEVER, |best| *best + stickiness);
-            evicted.retain(|dependant| {
+            evicted_dependants.retain(|dependant| {
                 ctx.priority(dependant.resource) > ctx.priority(resource) || scores[dependant.node] <= best_other_score
             });
         }
-        for EvictedDependant { node, edge, .. } in evicted {
+        for EvictedDependant { node, edge, .. } in evicted_dependants {
             let mut deltas = NodeScores::filled(Score::ZERO, scores.len());
             deltas[node] = Score::NEVER;
             self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(self.colocations[edge].name));
             scores = add_scores(&scores, &deltas);
         }
         if !self.has_allowed_node(&scores) {
-            self.lacking_capacity.insert(unit, Vec::new());
+            self.capacity_shortages.insert(unit, Vec::new());
         }
         scores
     }
 
-    /// The running resources that must not share a node with this one and have no better node.
+    /// The running resources that a `Forbidden` colocation keeps apart from `resource`, and that already run on their
+    /// best node.
     fn dependants_evicted_by(&self, unit: UnitIdx, resource: ResourceIdx) -> Vec<EvictedDependant> {
         let ctx = self.ctx;
-        let mut evicted = Vec::new();
+        let mut evicted_dependants = Vec::new();
         for &edge in &self.dependant_edges[unit] {
             let colocation = &self.colocations[edge];
             let PlacementUnit::Primitive(dependant) = ctx.units[colocation.dependant] else { continue };
@@ -167,19 +172,19 @@ impl Placer<'_, '_> {
                 let is_on_best_node =
                     !own_scores[node].is_never() && own_scores.iter().all(|score| *score <= own_scores[node]);
                 if is_on_best_node && ctx.runs_on(dependant, node) && !ctx.runs_on(resource, node) {
-                    evicted.push(EvictedDependant { node, resource: dependant, edge });
+                    evicted_dependants.push(EvictedDependant { node, resource: dependant, edge });
                 }
             }
         }
-        evicted
+        evicted_dependants
     }
 
-    /// Adds reservations for the uncloned resources that have none: the largest first, each on the fullest node with
-    /// room.
-    pub fn pack_remaining(mut self, existing: &[Reservation]) -> Vec<Reservation> {
+    /// Extends `existing_reservations` by best-fit bin packing. Each uncloned resource without a reservation gets one
+    /// on the fullest node that has room. Resources go in order of priority, then the largest first.
+    pub fn reserve_for_remaining_resources(mut self, existing_reservations: &[Reservation]) -> Vec<Reservation> {
         let ctx = self.ctx;
-        self.reserve(existing);
-        let mut reservations = existing.to_vec();
+        self.reserve(existing_reservations);
+        let mut reservations = existing_reservations.to_vec();
         let mut unreserved_resources: Vec<ResourceIdx> = ctx.resources.indexes().collect();
         unreserved_resources.retain(|resource| {
             ctx.resources[*resource].clone.is_none() && ctx.resources[*resource].stop_reason.is_none()
@@ -219,7 +224,7 @@ impl Placer<'_, '_> {
             for instance in instances.iter().flatten() {
                 let Some(node) = instance.node else { continue };
                 reservations.extend(
-                    members.iter().take(instance.running_members).map(|&resource| Reservation { resource, node }),
+                    members.iter().take(instance.running_member_count).map(|&resource| Reservation { resource, node }),
                 );
             }
         }
@@ -234,7 +239,7 @@ impl PlanContext<'_> {
         self.resources[resource].claims.iter().any(|live_claim| self.nodes[live_claim.node].is_unclean())
     }
 
-    /// A rough size, only for sorting.
+    /// The sum of a resource's utilization over all kinds of capacity. It is a rough size, used only for sorting.
     pub fn total_utilization(&self, resource: ResourceIdx) -> i64 {
         self.utilization(resource).fold(0, |sum, (_, amount)| sum.saturating_add(amount))
     }

@@ -16,7 +16,7 @@ use hafen_model::{Discovery, DiskId, Role, Score, Strength};
 use hafen_state::{BehindReason, BusyDisk, Override, OverrideKind, UnusableReason};
 use std::fmt;
 
-/// One contribution to a score.
+/// The cause of one contribution to a node score or a promotion score.
 #[derive(Debug, Clone)]
 pub enum ScoreSource<'a> {
     Unavailable(UnavailableReason<'a>),
@@ -30,39 +30,40 @@ pub enum ScoreSource<'a> {
         retry_ms: u64,
     },
     MovedAfterFailure,
-    /// The message of the probe.
+    /// A probe found that the resource's agent is not installed on the node. Holds the probe's message.
     NotInstalled(&'a str),
-    /// The node's report on the files of the resource.
+    /// The resource's files are invalid on the node. Holds the error that the node reported.
     FilesInvalid(&'a str),
-    /// The copy must run `rejoin`, and no copy is promoted.
+    /// The replica must run `rejoin` first, but there is no primary to get the data from.
     AwaitsPrimary,
     /// The replica may have writes that the primary lacks, and waits for an operator.
     Diverged,
     DiskBusy(BusyDisk<'a>),
-    /// The copy of this disk of a guest cannot be used, and why.
+    /// The node's disk replica of this guest disk cannot be used, for the given reason.
     DiskReplicaUnusable(&'a DiskId, UnusableReason),
-    /// The promotion score that hafen gives instead of an agent.
-    HasData,
+    /// The promotion score that hafen computes itself for a replica with current data, where no agent sets one.
+    BuiltinPromotionScore,
     Capacity,
-    /// The effect of a primary, by the name of the colocation; None: of the member before it in its group.
+    /// A colocation with a resource that this one follows. Holds the colocation's name, or None if the resource follows
+    /// the previous member of its group.
     Primary(Option<&'a str>),
-    /// The preference of a dependant, by the name of the colocation; None: the preference of the
-    /// members after it in its group.
+    /// The preference of a resource that follows this one. Holds the colocation's name, or None if the preference comes
+    /// from later members of the same group.
     Dependant(Option<&'a str>),
-    /// The promotion score that the agent set, by the name of the attribute; None: the agent set none.
+    /// The promotion score that the agent set. Holds the name of the node attribute, or None if the agent set no score.
     PromotionScore(Option<String>),
-    /// Why the copy is never promoted, whatever the scores are.
+    /// Why the replica is never promoted, whatever the scores are.
     PromotionBanned(PromotionBan),
 }
 
-/// Why a copy must not be promoted.
+/// Why a replica must not be promoted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PromotionBan {
     TargetRole,
     DemotedAfterFailure,
     NoQuorum,
     NoTicket,
-    /// An operator has moved the promoted role to another node, where the copy is still starting.
+    /// An operator has moved the promoted role to another node, where the replica is still starting.
     MovePending,
     MembersMissing,
     /// The replica may lack data.
@@ -87,7 +88,7 @@ impl fmt::Display for PromotionBan {
 #[derive(Debug, Clone)]
 pub struct BaseScores {
     pub scores: NodeScores,
-    /// The same without the bans for failed starts that may be retried now; None: there is no such ban.
+    /// Like `scores`, but without the bans for failed starts that may be retried now. None: there is no such ban.
     pub retry_scores: Option<NodeScores>,
     /// The next retry of a failed start: node and time in milliseconds.
     pub backoff: Option<(NodeIdx, u64)>,
@@ -132,7 +133,7 @@ pub fn visit_score_parts<'a>(
     visit_location_parts(ctx, resource, sink);
     visit_override_parts(ctx, resource, sink);
     visit_failure_parts(ctx, resource, sink);
-    ctx.visit_invalid_file_parts(resource, sink);
+    ctx.visit_invalid_file_penalties(resource, sink);
     ctx.visit_data_bans(resource, sink);
     if let Some(node) = sticky_node(ctx, resource) {
         let stickiness = ctx.resources[resource].stickiness();
@@ -190,9 +191,9 @@ pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeI
     if let [live_claim] = resource_info.claims.as_slice() {
         return Some(live_claim.node);
     }
-    // If it runs on several nodes, only the assignment says which of them counts. If it runs nowhere, it sticks to the
-    // node where it was stopped for a restart. An assignment alone counts for nothing: after a power failure, the first
-    // node to boot would keep everything.
+    // If the resource runs on several nodes, it sticks to the assigned one. If it runs nowhere, it sticks to the
+    // assigned node only if it was stopped there, as in a restart. An assignment alone is not enough: after a power
+    // failure, the first node to boot would keep all resources.
     let node = ctx.assigned_node(resource)?;
     (!resource_info.claims.is_empty() || ctx.stopped_at(resource, node).is_some()).then_some(node)
 }
@@ -202,14 +203,14 @@ fn visit_location_parts<'a>(
     resource: ResourceIdx,
     sink: &mut impl FnMut(NodeIdx, Score, ScoreSource<'a>),
 ) {
-    let mut is_named = IndexVec::filled(ctx.spec.cluster.symmetric, ctx.nodes.len());
+    let mut is_opted_in = IndexVec::filled(ctx.spec.cluster.symmetric, ctx.nodes.len());
     let locations =
         ctx.resources[resource].locations.iter().filter(|(_, location)| location.role != Some(Role::Promoted));
-    // Several constraints with exclusive discovery allow the nodes of each of them.
-    let mut is_discovered = IndexVec::filled(false, ctx.nodes.len());
+    // If several Locations have exclusive discovery, a node is allowed if any of them selects it.
+    let mut is_in_exclusive_location = IndexVec::filled(false, ctx.nodes.len());
     for (_, location) in locations.clone().filter(|(_, location)| location.discovery == Discovery::Exclusive) {
         for (node, node_info) in ctx.nodes.iter_enumerated() {
-            is_discovered[node] |=
+            is_in_exclusive_location[node] |=
                 node_info.document.is_some_and(|document| ctx.location_selects(location, node, &document.labels));
         }
     }
@@ -217,22 +218,22 @@ fn visit_location_parts<'a>(
         for (node, node_info) in ctx.nodes.iter_enumerated() {
             let Some(document) = node_info.document else { continue };
             if ctx.location_selects(location, node, &document.labels) {
-                is_named[node] = true;
+                is_opted_in[node] = true;
                 sink(node, location.score(|name| ctx.label(node, name)), ScoreSource::Location(name));
             } else if location.strength == Strength::Required
-                || (location.discovery == Discovery::Exclusive && !is_discovered[node])
+                || (location.discovery == Discovery::Exclusive && !is_in_exclusive_location[node])
             {
                 sink(node, Score::NEVER, ScoreSource::Location(name));
             }
         }
     }
-    for (node, &is_named) in is_named.iter_enumerated() {
-        // Locations name only the first member of a group, and the other members follow it. Connections of guests
-        // follow their container in the same way.
+    for (node, &is_opted_in) in is_opted_in.iter_enumerated() {
+        // Locations name only the first member of a group, and the other members follow it. The connections of
+        // Pacemaker guest nodes follow their container in the same way.
         let resource_info = &ctx.resources[resource];
-        let follows_another =
+        let follows_another_resource =
             resource_info.position_in_group > 0 || (resource_info.is_connection && resource_info.container.is_some());
-        if !is_named && !follows_another {
+        if !is_opted_in && !follows_another_resource {
             sink(node, Score::NEVER, ScoreSource::OptIn);
         }
     }
@@ -273,12 +274,12 @@ fn visit_failure_parts<'a>(
     // A failure inside a container counts as a failure of the container.
     for contained in &resource_info.contained_resources {
         for (node, record) in
-            ctx.resources[*contained].history.iter().filter(|(_, record)| ctx.is_failure_remembered(*contained, record))
+            ctx.resources[*contained].history.iter().filter(|(_, record)| ctx.is_failure_unexpired(*contained, record))
         {
             fail_counts[*node] = fail_counts[*node].saturating_add(record.fail_count);
         }
     }
-    for (node, record) in resource_info.history.iter().filter(|(_, record)| ctx.is_failure_remembered(resource, record))
+    for (node, record) in resource_info.history.iter().filter(|(_, record)| ctx.is_failure_unexpired(resource, record))
     {
         fail_counts[*node] = fail_counts[*node].saturating_add(record.fail_count);
         if record.moved {

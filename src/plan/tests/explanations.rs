@@ -121,7 +121,7 @@ fn the_graph_lists_the_predecessors_of_a_step() {
     w.commit();
     let graph = w.graph();
     let start = graph.steps().find(|step| step.key == claim_key("b@n2")).unwrap();
-    assert_eq!(graph.waiting_for(start).into_iter().map(format_step).collect::<Vec<_>>(), ["Start a@n1"]);
+    assert_eq!(graph.predecessors_of(start).into_iter().map(format_step).collect::<Vec<_>>(), ["Start a@n1"]);
     assert_eq!(graph.edges().len(), 1);
 }
 

@@ -1,5 +1,5 @@
-//! Tries every loss of up to a given number of parts: which resources would be unplaced, and when would the quorum be
-//! lost?
+//! Tries every loss of up to a given number of components (nodes, racks, links, fencing devices): which resources would
+//! be unplaced, and when would the quorum be lost?
 //!
 //! Input: a spec, the state before, and [`SurveyOptions`]. Output: a [`SurvivalReport`].
 //!
@@ -26,7 +26,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::OnceLock;
 
-/// The most combinations. More would take too long.
+/// The maximum number of combinations of lost components in one survey. More would take too long.
 pub const MAX_LOSSES: u64 = 1_000_000;
 
 /// A part of the cluster that can fail as a whole.
@@ -51,7 +51,7 @@ impl fmt::Display for ClusterComponent {
     }
 }
 
-/// A kind of part that can be lost.
+/// A kind of cluster component that can be lost.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ComponentKind {
     Nodes,
@@ -60,10 +60,10 @@ pub enum ComponentKind {
     Devices,
 }
 
-/// The question for a survey.
+/// Which losses a survey tries.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SurveyOptions {
-    /// The most parts that are lost at the same time.
+    /// The maximum number of components that are lost at the same time.
     pub max_losses: usize,
     pub component_kinds: BTreeSet<ComponentKind>,
     /// The node label that contains the name of the rack.
@@ -71,7 +71,7 @@ pub struct SurveyOptions {
 }
 
 impl SurveyOptions {
-    /// Up to `max_losses` parts of any kind. The label `rack` names the racks.
+    /// Options for losing up to `max_losses` components of any kind. The node label `rack` names the racks.
     pub fn all_kinds(max_losses: usize) -> Self {
         let component_kinds =
             [ComponentKind::Nodes, ComponentKind::Racks, ComponentKind::Links, ComponentKind::Devices].into();
@@ -87,7 +87,8 @@ pub struct TooManyLosses {
     pub parts: usize,
 }
 
-/// Runs `job(n)` for each n below the given number, in any order, in parallel or not.
+/// A function that takes a job count and a job, and calls `job(n)` for each n below the count. The calls may happen in
+/// any order, or in parallel.
 pub type JobRunner<'r> = &'r dyn Fn(usize, &(dyn Fn(usize) + Sync));
 
 /// A runner that does all jobs on this thread, one after the other.
@@ -98,7 +99,8 @@ pub fn run_sequentially(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
 /// The result of a survey.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SurvivalReport {
-    /// The number of combinations. `planned_count` says how many of them were planned.
+    /// How many combinations of lost components were examined. Equivalent ones share a plan, so `planned_count` is
+    /// usually lower.
     pub loss_count: u64,
     pub planned_count: u64,
     /// The resources that are unplaced even without a loss.
@@ -115,7 +117,7 @@ impl SurvivalReport {
     }
 }
 
-/// A loss after which resources are unplaced, although they are placed after every smaller loss inside it.
+/// A loss of components that leaves resources unplaced, although losing only a subset of these components would not.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HarmfulLoss {
     pub lost_components: Vec<ClusterComponent>,
@@ -124,7 +126,8 @@ pub struct HarmfulLoss {
     pub unplaced: Vec<UnplacedResource>,
 }
 
-/// Tries every loss of up to the given number of parts.
+/// Tries every combination of up to `options.max_losses` lost components, and reports those that the cluster does not
+/// survive.
 pub fn survey(
     spec: &Spec,
     state: &State,
@@ -136,70 +139,76 @@ pub fn survey(
         already_unplaced: unplaced_resources(spec, state, &connectivity_after(spec, &survey.already_failed)),
         ..SurvivalReport::default()
     };
-    let mut cases: Vec<LossCase> = Vec::new();
-    let mut case_by_effect: BTreeMap<LossEffect, usize> = BTreeMap::new();
-    // The result for each loss: None if no majority remains, otherwise the position of its case.
-    let mut case_by_loss: BTreeMap<Vec<usize>, Option<usize>> = BTreeMap::new();
+    let mut representatives: Vec<RepresentativeLoss> = Vec::new();
+    let mut representative_index_by_effect: BTreeMap<LossEffect, usize> = BTreeMap::new();
+    // For each loss, the index of its entry in `representatives`. None if no quorum remains after the loss.
+    let mut representative_index_by_loss: BTreeMap<Vec<usize>, Option<usize>> = BTreeMap::new();
     for size in 1..=options.max_losses.min(survey.components.len()) {
-        let first_new_case = cases.len();
+        let first_new_representative = representatives.len();
         let mut losses_of_size: Vec<Vec<usize>> = Vec::new();
         for loss in combinations(survey.components.len(), size) {
             report.loss_count += 1;
-            if smaller_losses(&loss).any(|smaller| case_by_loss.get(&smaller) == Some(&None)) {
-                case_by_loss.insert(loss, None);
+            if smaller_losses(&loss).any(|smaller| representative_index_by_loss.get(&smaller) == Some(&None)) {
+                representative_index_by_loss.insert(loss, None);
                 continue;
             }
             let connectivity = connectivity_after(spec, &survey.failed_components_of(&loss));
             if !connectivity.has_quorum {
                 report.quorum_losses.push(survey.components_of(&loss));
-                case_by_loss.insert(loss, None);
+                representative_index_by_loss.insert(loss, None);
                 continue;
             }
             let effect = survey.equivalent_nodes.effect_of(&connectivity);
-            let case = *case_by_effect.entry(effect).or_insert_with(|| {
-                cases.push(LossCase {
+            let representative = *representative_index_by_effect.entry(effect).or_insert_with(|| {
+                representatives.push(RepresentativeLoss {
                     failed_components: survey.failed_components_of(&loss),
                     connectivity,
                     shortfalls: OnceLock::new(),
                 });
-                cases.len() - 1
+                representatives.len() - 1
             });
-            case_by_loss.insert(loss.clone(), Some(case));
+            representative_index_by_loss.insert(loss.clone(), Some(representative));
             losses_of_size.push(loss);
         }
-        let new_cases = &cases[first_new_case..];
-        runner(new_cases.len(), &|index| {
-            let _ = new_cases[index].shortfalls.set(survey.shortfalls_after(&new_cases[index]));
+        let new_representatives = &representatives[first_new_representative..];
+        runner(new_representatives.len(), &|index| {
+            let _ = new_representatives[index].shortfalls.set(survey.shortfalls_after(&new_representatives[index]));
         });
-        report.harmful_losses.extend(survey.report_losses(&losses_of_size, &cases, &case_by_loss, runner));
+        report.harmful_losses.extend(survey.report_losses(
+            &losses_of_size,
+            &representatives,
+            &representative_index_by_loss,
+            runner,
+        ));
     }
-    report.planned_count = cases.len() as u64;
+    report.planned_count = representatives.len() as u64;
     Ok(report)
 }
 
-/// The position of a case, and the resources to report for it.
-type CaseShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
+/// The index of a [`RepresentativeLoss`], and the unplaced resources to report for it.
+type LossShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
 
 /// One loss, which stands for all losses with the same effect.
-struct LossCase {
+struct RepresentativeLoss {
     failed_components: FailedComponents,
     connectivity: Connectivity,
     /// The resources that are unplaced after this loss. Set when the loss has been planned.
     shortfalls: OnceLock<BTreeMap<ResourceId, Shortfall>>,
 }
 
-impl LossCase {
+impl RepresentativeLoss {
     fn is_unplaced(&self, resource: &ResourceId) -> bool {
         self.shortfalls.get().is_some_and(|shortfalls| shortfalls.contains_key(resource))
     }
 }
 
-/// What all losses of one survey have in common.
+/// The input and the precomputed data that all losses of one survey share.
 struct LossSurvey<'a> {
     spec: &'a Spec,
     state: &'a State,
-    /// The state without the probe results that `assign` does not need: it only uses those that say "not installed".
-    slim_state: State,
+    /// A smaller copy of `state` that is cheap to clone. It keeps only the probe results "not installed", because
+    /// `assign` needs no others.
+    state_with_few_probes: State,
     initially_running: RunningResources,
     components: Vec<ClusterComponent>,
     racks: BTreeMap<String, BTreeSet<NodeId>>,
@@ -221,12 +230,12 @@ impl<'a> LossSurvey<'a> {
         if loss_count.is_none() {
             return Err(TooManyLosses { losses: options.max_losses, parts: components.len() });
         }
-        let mut slim_state = state.clone();
-        slim_state.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
+        let mut state_with_few_probes = state.clone();
+        state_with_few_probes.probes.retain(|_, probe| probe.reading == MonitorResult::NotInstalled);
         Ok(Self {
             spec,
             state,
-            slim_state,
+            state_with_few_probes,
             initially_running: RunningResources::from_state(state),
             components,
             racks,
@@ -262,24 +271,24 @@ impl<'a> LossSurvey<'a> {
     }
 
     /// The resources that are unplaced after a loss.
-    fn shortfalls_after(&self, case: &LossCase) -> BTreeMap<ResourceId, Shortfall> {
+    fn shortfalls_after(&self, representative: &RepresentativeLoss) -> BTreeMap<ResourceId, Shortfall> {
         let lost_count =
-            case.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
+            representative.connectivity.lost_nodes().filter(|node| !self.already_failed.nodes.contains(*node)).count();
         if lost_count == 0 {
             return BTreeMap::new();
         }
-        if case.connectivity.unfenceable.is_empty() {
-            let state = self.state_after_fencing(&self.slim_state, &case.connectivity);
+        if representative.connectivity.unfenceable.is_empty() {
+            let state = self.state_after_fencing(&self.state_with_few_probes, &representative.connectivity);
             let running = RunningResources::from_assignment(&plan::assign(self.spec, &state), &state, &BTreeSet::new());
             let shortfalls = running.shortfalls_since(self.spec, &self.initially_running);
             if shortfalls.is_empty() {
                 return shortfalls;
             }
         }
-        // A resource with an assigned node may still wait for one without a node, or for more copies of a clone. Only
-        // the order of the steps shows that.
-        let spec = self.spec_after_loss(case);
-        let mut state = self.state_after_fencing(self.state, &case.connectivity);
+        // A resource with an assigned node may still be unable to start: it may require an unplaced resource, or more
+        // replicas of a clone. Only the step graph shows that.
+        let spec = self.spec_after_loss(representative);
+        let mut state = self.state_after_fencing(self.state, &representative.connectivity);
         let assignment = plan::assign(&spec, &state);
         assignment.commit(&mut state);
         let stuck = plan::order_without_notices(&spec, &state).stuck();
@@ -287,7 +296,8 @@ impl<'a> LossSurvey<'a> {
         running.shortfalls_since(self.spec, &self.initially_running)
     }
 
-    /// The state after fencing: a lost node is off if it can be proven off and something waits for that.
+    /// A copy of `state` after the lost nodes were fenced. A lost node is fenced only if it can be proven off and a
+    /// resource waits for that. Other lost nodes stay suspect.
     fn state_after_fencing(&self, state: &State, connectivity: &Connectivity) -> State {
         let mut next_state = state.clone();
         let fences_always = self.spec.cluster.fencing.when == FenceWhen::Always;
@@ -316,46 +326,48 @@ impl<'a> LossSurvey<'a> {
     }
 
     /// The manifests without the fencing levels that no longer work.
-    fn spec_after_loss(&self, case: &LossCase) -> Spec {
+    fn spec_after_loss(&self, representative: &RepresentativeLoss) -> Spec {
         let mut spec = self.spec.clone();
         for (name, node) in &mut spec.nodes {
-            node.fencing = working_fence_levels(self.spec, name, &case.failed_components.devices);
+            node.fencing = working_fence_levels(self.spec, name, &representative.failed_components.devices);
         }
         spec.cluster.fencing.assume_off = None;
         spec
     }
 
-    /// Reports the losses of one size after which more resources are unplaced than after any smaller loss inside them.
+    /// Reports the harmful losses among `losses_of_size`, which all have the same number of components. A resource is
+    /// reported only if it stays placed after every smaller subset of the loss.
     fn report_losses(
         &self,
         losses_of_size: &[Vec<usize>],
-        cases: &[LossCase],
-        case_by_loss: &BTreeMap<Vec<usize>, Option<usize>>,
+        representatives: &[RepresentativeLoss],
+        representative_index_by_loss: &BTreeMap<Vec<usize>, Option<usize>>,
         runner: JobRunner<'_>,
     ) -> Vec<HarmfulLoss> {
         // Losses with the same effect become one entry of the report.
-        let mut groups: BTreeMap<CaseShortfalls<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
+        let mut groups: BTreeMap<LossShortfalls<'_>, Vec<&Vec<usize>>> = BTreeMap::new();
         for loss in losses_of_size {
-            let Some(&Some(case)) = case_by_loss.get(loss) else { continue };
-            let smaller_cases: Vec<&LossCase> =
-                smaller_losses(loss).filter_map(|smaller| Some(&cases[(*case_by_loss.get(&smaller)?)?])).collect();
+            let Some(&Some(representative)) = representative_index_by_loss.get(loss) else { continue };
+            let subset_representatives: Vec<&RepresentativeLoss> = smaller_losses(loss)
+                .filter_map(|smaller| Some(&representatives[(*representative_index_by_loss.get(&smaller)?)?]))
+                .collect();
             let mut new_shortfalls = Vec::new();
-            for (resource, shortfall) in cases[case].shortfalls.get().into_iter().flatten() {
-                if !smaller_cases.iter().any(|smaller| smaller.is_unplaced(resource)) {
+            for (resource, shortfall) in representatives[representative].shortfalls.get().into_iter().flatten() {
+                if !subset_representatives.iter().any(|smaller| smaller.is_unplaced(resource)) {
                     new_shortfalls.push((resource, *shortfall));
                 }
             }
             if !new_shortfalls.is_empty() {
-                groups.entry((case, new_shortfalls)).or_default().push(loss);
+                groups.entry((representative, new_shortfalls)).or_default().push(loss);
             }
         }
         let mut groups: Vec<_> = groups.into_iter().collect();
         groups.sort_by(|(_, a), (_, b)| a.cmp(b));
-        // The reasons for one case have most of their work in common.
+        // Explain all unplaced resources of one report entry in one job, because they share most of the work.
         let explanations: Vec<OnceLock<Vec<UnplacedResource>>> = groups.iter().map(|_| OnceLock::new()).collect();
         runner(groups.len(), &|index| {
-            let (case, new_shortfalls) = &groups[index].0;
-            let _ = explanations[index].set(self.explain_unplaced(&cases[*case], new_shortfalls));
+            let (representative, new_shortfalls) = &groups[index].0;
+            let _ = explanations[index].set(self.explain_unplaced(&representatives[*representative], new_shortfalls));
         });
         let mut explanations = explanations.into_iter().filter_map(OnceLock::into_inner);
         groups
@@ -371,16 +383,20 @@ impl<'a> LossSurvey<'a> {
             .collect()
     }
 
-    fn explain_unplaced(&self, case: &LossCase, shortfalls: &[(&ResourceId, Shortfall)]) -> Vec<UnplacedResource> {
-        let spec = self.spec_after_loss(case);
-        let mut state = self.state_after_fencing(self.state, &case.connectivity);
+    fn explain_unplaced(
+        &self,
+        representative: &RepresentativeLoss,
+        shortfalls: &[(&ResourceId, Shortfall)],
+    ) -> Vec<UnplacedResource> {
+        let spec = self.spec_after_loss(representative);
+        let mut state = self.state_after_fencing(self.state, &representative.connectivity);
         plan::assign(&spec, &state).commit(&mut state);
-        let finder = BlockerFinder::new(&spec, &state, &case.connectivity);
+        let finder = BlockerFinder::new(&spec, &state, &representative.connectivity);
         shortfalls.iter().map(|(resource, shortfall)| finder.explain_unplaced(resource, *shortfall)).collect()
     }
 }
 
-/// Each part that can be lost, with the faults that simulate its loss.
+/// Each component that can be lost, with the faults that simulate its loss.
 pub fn single_losses(spec: &Spec) -> Vec<(ClusterComponent, Vec<ScenarioFault>)> {
     let options = SurveyOptions::all_kinds(1);
     let racks = nodes_by_rack(spec, &options);
@@ -407,7 +423,7 @@ fn nodes_by_rack(spec: &Spec, options: &SurveyOptions) -> BTreeMap<String, BTree
     racks
 }
 
-/// The parts that can be lost, in order: nodes, racks, links, devices.
+/// The components that can be lost, in order: nodes, racks, links, devices.
 fn losable_components(
     spec: &Spec,
     options: &SurveyOptions,
@@ -426,9 +442,9 @@ fn losable_components(
             }
             // A device for watchdogs stands for the watchdogs in all nodes. It cannot fail as a whole.
             ComponentKind::Devices => {
-                let used: BTreeSet<&DeviceId> =
+                let used_devices: BTreeSet<&DeviceId> =
                     cluster_nodes(spec).flat_map(|(_, node)| node.fencing.iter().flatten()).collect();
-                for name in used {
+                for name in used_devices {
                     if spec.devices.get(name).is_some_and(|device| !device.is_watchdog()) {
                         components.push(ClusterComponent::Device(name.clone()));
                     }
@@ -439,7 +455,7 @@ fn losable_components(
     components
 }
 
-/// All losses that contain one part less, but not the empty one.
+/// All subsets of `loss` with one component less. The empty set is left out.
 fn smaller_losses(loss: &[usize]) -> impl Iterator<Item = Vec<usize>> {
     let count = if loss.len() > 1 { loss.len() } else { 0 };
     (0..count).map(|left_out| {
@@ -466,7 +482,7 @@ fn combinations(bound: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
     })
 }
 
-/// The number of ways to choose `size` of `total` parts. None: the number is too large for the type.
+/// The binomial coefficient: the number of ways to choose `size` of `total` items. None on overflow.
 fn binomial(total: u64, size: u64) -> Option<u64> {
     (0..size).try_fold(1_u64, |loss_count, step| Some(loss_count.checked_mul(total - step)? / (step + 1)))
 }

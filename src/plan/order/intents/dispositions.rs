@@ -2,7 +2,7 @@
 
 use crate::index::{NodeIdx, ResourceIdx};
 use crate::order::intents::migration::{
-    awaits_migration_check, cancel_ordered_migrations, may_migrate, waits_for_other_end,
+    awaits_source_probe, cancel_ordered_migrations, may_migrate, waits_for_migration_cleanup,
 };
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
@@ -15,7 +15,8 @@ use hafen_state::Phase;
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
 
-/// Where each instance would be assigned now. Computed only if an instance was found running where it is not assigned.
+/// The node that a new placement would give each instance. Computed only if a probe found an instance running on a node
+/// where it is not assigned.
 type LazyPlacement = OnceCell<BTreeSet<(InstanceId, NodeIdx)>>;
 
 pub(super) fn decide_dispositions<'a>(
@@ -23,15 +24,15 @@ pub(super) fn decide_dispositions<'a>(
     orderings: &[OrderEdge],
     intents: &mut InstanceIntents<'a>,
 ) {
-    let placement = LazyPlacement::new();
+    let lazy_placement = LazyPlacement::new();
     for intent in &mut intents.instances {
         let dispositions: Vec<ClaimDisposition> = intent
             .claims
             .iter()
-            .map(|(live_claim, _)| disposition_of(ctx, orderings, intent, live_claim, &placement))
+            .map(|(live_claim, _)| disposition_of(ctx, orderings, intent, live_claim, &lazy_placement))
             .collect();
-        for ((_, slot), disposition) in intent.claims.iter_mut().zip(dispositions) {
-            *slot = disposition;
+        for ((_, stored_disposition), disposition) in intent.claims.iter_mut().zip(dispositions) {
+            *stored_disposition = disposition;
         }
         intent.migrates_live = may_migrate(ctx, intent);
     }
@@ -46,7 +47,7 @@ fn disposition_of<'a>(
     orderings: &[OrderEdge],
     intent: &InstanceIntent<'a>,
     live_claim: &LiveClaim<'a>,
-    placement: &LazyPlacement,
+    lazy_placement: &LazyPlacement,
 ) -> ClaimDisposition {
     let claim = live_claim.claim;
     let node_info = &ctx.nodes[live_claim.node];
@@ -56,7 +57,7 @@ fn disposition_of<'a>(
     if let Some(reason) = reason_to_leave_alone(ctx, intent, live_claim) {
         return ClaimDisposition::LeaveAlone(reason);
     }
-    let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_reset);
+    let ends_with_its_node = node_info.remote_access.is_some_and(|access| access.is_container_reset);
     let Some(resource) = intent.resource else { return ClaimDisposition::Stop(Reason::Removed) };
     let resource_info = &ctx.resources[resource];
     let is_multiply_active = ctx.is_multiply_active(resource);
@@ -67,7 +68,7 @@ fn disposition_of<'a>(
         return ClaimDisposition::LeaveAlone(Reason::MultipleActive);
     }
     // After a failed migration, check first where the instance runs. Stop nothing on either node before that.
-    if awaits_migration_check(ctx, intent) && claim.phase.is_migrating() {
+    if awaits_source_probe(ctx, intent) && claim.phase.is_migrating() {
         return ClaimDisposition::Stay;
     }
     if claim.failure.is_some() || ctx.must_restart_container(resource, intent.id) || ends_with_its_node {
@@ -85,7 +86,7 @@ fn disposition_of<'a>(
         }
         return ClaimDisposition::Stop(Reason::BetterNode { from: node_info.id.clone() });
     }
-    // The claim on the other node is gone, so it is unknown how far the migration got.
+    // A migration needs a claim on both nodes. One of them is gone, so it is unknown how far the migration got.
     if claim.phase.is_migrating() && !ctx.quirks.has(Quirk::MigrationAsMove) {
         return ClaimDisposition::Stop(Reason::Recover { node: node_info.id.clone() });
     }
@@ -109,11 +110,11 @@ fn disposition_of<'a>(
     if !is_assigned_here {
         if claim.found_by_probe
             && claim.phase == Phase::Running
-            && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, placement)
+            && would_be_placed_on(ctx, orderings, intent.id, live_claim.node, lazy_placement)
         {
             return ClaimDisposition::Adopt;
         }
-        if waits_for_other_end(ctx, intent, resource, live_claim) {
+        if waits_for_migration_cleanup(ctx, intent, resource, live_claim) {
             return ClaimDisposition::Stay;
         }
         return ClaimDisposition::Stop(stop_reason(ctx, intent, resource, live_claim));
@@ -141,7 +142,7 @@ fn reason_to_leave_alone(
 ) -> Option<Reason> {
     let node_info = &ctx.nodes[live_claim.node];
     if let Some(failure) = &live_claim.claim.failure {
-        let is_fixed_by_container = node_info.remote_access.is_some_and(|access| access.is_reset)
+        let is_fixed_by_container = node_info.remote_access.is_some_and(|access| access.is_container_reset)
             || intent.resource.is_some_and(|resource| ctx.is_fixed_by_container_restart(resource, live_claim));
         // If fencing could resolve the failure, the node would be unclean already.
         if failure.blocked || (failure.fence && !is_fixed_by_container) {
@@ -161,24 +162,24 @@ fn would_be_placed_on(
     orderings: &[OrderEdge],
     id: &InstanceId,
     node: NodeIdx,
-    placement: &LazyPlacement,
+    lazy_placement: &LazyPlacement,
 ) -> bool {
-    placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
+    lazy_placement.get_or_init(|| placed_instances(ctx, orderings)).contains(&(id.clone(), node))
 }
 
 fn placed_instances(ctx: &PlanContext<'_>, orderings: &[OrderEdge]) -> BTreeSet<(InstanceId, NodeIdx)> {
     let placer = solve_placement(ctx, orderings, None);
-    let mut placed = BTreeSet::new();
+    let mut placed_pairs = BTreeSet::new();
     for (unit, instances) in placer.placements.iter_enumerated() {
         let members = ctx.members_of_unit(unit);
         for instance in instances.iter().flatten() {
             let Some(node) = instance.node else { continue };
-            for &member in members.iter().take(instance.running_members) {
-                placed.insert((ctx.instance_id(member, instance.number), node));
+            for &member in members.iter().take(instance.running_member_count) {
+                placed_pairs.insert((ctx.instance_id(member, instance.number), node));
             }
         }
     }
-    placed
+    placed_pairs
 }
 
 /// Why an instance stops on a node that it is not assigned to.

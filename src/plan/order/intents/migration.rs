@@ -1,4 +1,5 @@
-//! Decides whether an instance that moves can migrate live, and what waits after a migration.
+//! Decides whether an instance that moves can migrate live, and whether it must wait for an earlier migration to be
+//! cleaned up.
 
 use crate::index::ResourceIdx;
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
@@ -8,7 +9,7 @@ use crate::place::order_edges::OrderEdge;
 use hafen_model::OrderStrength;
 use hafen_state::claims::migration::MIGRATION_LEVEL;
 
-/// Whether an instance can migrate live, apart from what it depends on.
+/// Whether an instance can migrate live. Order constraints are not checked here.
 pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
     let [(live_claim, ClaimDisposition::Stop(_))] = intent.claims.as_slice() else { return false };
     let Some((target, _)) = intent.assigned else { return false };
@@ -21,18 +22,18 @@ pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) ->
     let target_id = ctx.nodes[target].id;
     // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live`
     // allows it.
-    let is_trusted = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
+    let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
     // `State::apply` grants a migration by the same rules.
-    let is_granted = ctx.state.feature_level >= MIGRATION_LEVEL
+    let is_allowed_by_state = ctx.state.feature_level >= MIGRATION_LEVEL
         && !ctx.state.is_leased(target_id)
         && !ctx.state.is_leased(source_id)
-        && is_trusted;
-    (is_granted || ctx.quirks.has(Quirk::MigrationAsMove))
+        && origin_allows_migration;
+    (is_allowed_by_state || ctx.quirks.has(Quirk::MigrationAsMove))
         && ctx.state.disks_allow_migration(resource_info.id, source_id, target_id)
 }
 
-/// Replaces a live migration by a stop and a start where a running cluster does not allow it. This is the case if the
-/// resource is ordered after another one that starts, stops or migrates too, or if a `Serialize` order binds it.
+/// Replaces a live migration by a stop and a start if order constraints do not allow the migration. That is the case if
+/// the resource is ordered after one that starts, stops or migrates too, or if it is part of a `Serialize` order.
 pub(super) fn cancel_ordered_migrations(
     ctx: &PlanContext<'_>,
     orderings: &[OrderEdge],
@@ -59,14 +60,15 @@ fn cancel_migration(intents: &mut InstanceIntents<'_>, resource: ResourceIdx) {
     }
 }
 
-/// Whether the resource that an instance is ordered after allows it to migrate live. That resource must not move in
-/// another way, and of a clone no copies may stop while others start.
+/// Whether the order's `first` resource lets its `then` resource migrate live. An uncloned `first` must neither stop
+/// nor start. A cloned `first` must not stop some replicas while it starts others.
 pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, intents: &InstanceIntents<'_>) -> bool {
-    let has_quirk = ctx.quirks.has(Quirk::MigrationAsMove);
-    // A promoted copy that changes nodes cannot be on both ends of the migration, where the instance needs it.
-    if !has_quirk
+    let uses_pacemaker_rules = ctx.quirks.has(Quirk::MigrationAsMove);
+    // The migrating instance needs the promoted role on both its source and its target. That is impossible if the role
+    // itself moves to another node.
+    if !uses_pacemaker_rules
         && ordering.waits_for_promotion()
-        && ordering.is_stacked()
+        && ordering.then_runs_on_top_of_first()
         && promoted_role_moves(intents, ordering.first)
     {
         return false;
@@ -77,13 +79,13 @@ pub(super) fn allows_migration(ctx: &PlanContext<'_>, ordering: &OrderEdge, inte
         let any_starts = predecessors.any(|first| first.start_node().is_some());
         return !(any_stops && any_starts);
     }
-    if has_quirk {
+    if uses_pacemaker_rules {
         return !predecessors.any(|first| first.is_stopping() && first.start_node().is_some());
     }
     !predecessors.any(|first| first.is_stopping() || first.start_node().is_some())
 }
 
-/// Whether one copy of a resource loses the promoted role and another one gets it.
+/// Whether one replica of a resource loses the promoted role and another one gets it.
 fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> bool {
     intents.of_resource(resource).any(|intent| intent.wants_promoted() && !intent.is_promoted())
         && intents
@@ -91,17 +93,17 @@ fn promoted_role_moves(intents: &InstanceIntents<'_>, resource: ResourceIdx) -> 
             .any(|intent| intent.is_promoted() && (intent.is_stopping() || !intent.wants_promoted()))
 }
 
-/// Whether the source of a failed migration is about to report if the instance still runs there.
-pub(super) fn awaits_migration_check(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
+/// Whether a migration has failed and its source node must still probe if the instance runs there.
+pub(super) fn awaits_source_probe(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) -> bool {
     !ctx.quirks.has(Quirk::MigrationAsMove)
         && intent.claims.iter().any(|(live_claim, _)| {
             !ctx.nodes[live_claim.node].is_unclean() && ctx.state.needs_source_probe(live_claim.key)
         })
 }
 
-/// Whether a running instance must wait before it leaves, because the other end of its last migration is still being
-/// cleaned up. Without the wait it could not migrate live and would have to be stopped.
-pub(super) fn waits_for_other_end(
+/// Whether a running instance must wait before it moves, because its last migration is still being cleaned up on the
+/// other node. Without the wait it could not migrate live and would have to be stopped.
+pub(super) fn waits_for_migration_cleanup(
     ctx: &PlanContext<'_>,
     intent: &InstanceIntent<'_>,
     resource: ResourceIdx,

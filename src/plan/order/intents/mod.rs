@@ -26,13 +26,13 @@ use hafen_state::{AssignedPlacement, Phase};
 /// What is to happen to one instance.
 pub struct InstanceIntent<'a> {
     pub id: &'a InstanceId,
-    /// None: the resource is not in the spec any more.
+    /// The instance's resource. None: the resource is not in the spec any more.
     pub resource: Option<ResourceIdx>,
     pub claims: Vec<(LiveClaim<'a>, ClaimDisposition)>,
     pub assigned: Option<(NodeIdx, &'a AssignedPlacement)>,
-    /// Why it must be demoted: something that its promotion needs goes away.
+    /// Why the instance must be demoted, if a resource that its promotion requires is stopping or being demoted.
     pub demote_reason: Option<Reason>,
-    /// It moves by live migration.
+    /// Whether the instance moves by live migration.
     pub migrates_live: bool,
 }
 
@@ -41,19 +41,19 @@ pub struct InstanceIntent<'a> {
 pub enum ClaimDisposition {
     Stay,
     Stop(Reason),
-    /// Left alone, for this reason.
+    /// The planner must not touch the instance, for the given reason.
     LeaveAlone(Reason),
-    /// Found running on a node where it is not assigned yet. The leader will assign it there.
+    /// A probe found the instance running on a node where it is not assigned yet. The leader will assign it there.
     Adopt,
-    /// On an unclean node. Only evidence ends the claim.
+    /// The claim is on an unclean node. It ends only with evidence that the node is off.
     AwaitEvidence,
 }
 
-/// All instances in order, and their indexes by resource.
+/// The intents of all instances, sorted by instance, with an index by resource.
 pub struct InstanceIntents<'a> {
     pub instances: IndexVec<InstanceIdx, InstanceIntent<'a>>,
     pub by_resource: IndexVec<ResourceIdx, Vec<InstanceIdx>>,
-    /// Some node has not reported yet whether the resource runs there.
+    /// For each resource: whether some node has not reported yet if the resource runs there.
     pub is_unprobed: IndexVec<ResourceIdx, bool>,
 }
 
@@ -70,20 +70,20 @@ impl<'a> InstanceIntents<'a> {
 }
 
 impl InstanceIntent<'_> {
-    /// Whether one of its claims has the promoted role.
+    /// Whether one of the instance's claims has the promoted role.
     pub fn is_promoted(&self) -> bool {
         self.claims.iter().any(|(live_claim, _)| live_claim.claim.role == Role::Promoted)
     }
 
-    /// Whether it is assigned the promoted role, and may keep it.
+    /// Whether the instance is assigned the promoted role, and nothing forces its demotion.
     pub fn wants_promoted(&self) -> bool {
         self.demote_reason.is_none() && self.assigned.is_some_and(|(_, assigned)| assigned.role == Role::Promoted)
     }
 
-    /// Whether the instance runs, in the promoted role if asked, and will go on doing so.
+    /// Whether the instance runs now and will keep running. With `needs_promoted`, it must also be and stay promoted.
     pub fn stays_up(&self, ctx: &PlanContext<'_>, needs_promoted: bool) -> bool {
         self.claims.iter().any(|(live_claim, disposition)| {
-            let is_kept = match disposition {
+            let keeps_claim = match disposition {
                 ClaimDisposition::Stay | ClaimDisposition::Adopt | ClaimDisposition::LeaveAlone(_) => true,
                 ClaimDisposition::Stop(_) | ClaimDisposition::AwaitEvidence => false,
             };
@@ -99,17 +99,17 @@ impl InstanceIntent<'_> {
             let is_left_alone = matches!(disposition, ClaimDisposition::LeaveAlone(_) | ClaimDisposition::Adopt);
             let has_role =
                 !needs_promoted || (claim.role == Role::Promoted && (is_left_alone || self.wants_promoted()));
-            is_kept && is_up && has_role && claim.failure.is_none()
+            keeps_claim && is_up && has_role && claim.failure.is_none()
         })
     }
 
-    /// Whether one of its claims stops. A live migration does not count.
+    /// Whether the instance is to stop on some node. A live migration does not count as a stop.
     pub fn is_stopping(&self) -> bool {
         !self.migrates_live
             && self.claims.iter().any(|(_, disposition)| matches!(disposition, ClaimDisposition::Stop(_)))
     }
 
-    /// Whether it goes on running, but loses the promoted role.
+    /// Whether the instance keeps running, but loses the promoted role.
     pub fn is_demoted(&self) -> bool {
         !self.wants_promoted()
             && self.claims.iter().any(|(live_claim, disposition)| {
@@ -117,16 +117,17 @@ impl InstanceIntent<'_> {
             })
     }
 
-    /// The node on which it is to start, again or for the first time.
+    /// The node on which the instance is to start or restart. None: it needs no start.
     pub fn start_node(&self) -> Option<NodeIdx> {
         let (node, _) = self.assigned?;
-        let stays_there = self.claims.iter().any(|(live_claim, disposition)| {
+        let stays_on_assigned_node = self.claims.iter().any(|(live_claim, disposition)| {
             live_claim.node == node && !matches!(disposition, ClaimDisposition::Stop(_))
         });
-        if stays_there { None } else { Some(node) }
+        if stays_on_assigned_node { None } else { Some(node) }
     }
 
-    /// Whether it is unknown what becomes of one of its claims.
+    /// Whether the planner cannot tell if the instance will keep running: one of its claims is left alone, awaits
+    /// evidence, or is not assigned yet.
     pub fn has_unknown_outcome(&self) -> bool {
         self.claims.iter().any(|(_, disposition)| {
             matches!(
@@ -146,8 +147,8 @@ pub fn decide_intents<'a>(ctx: &PlanContext<'a>, orderings: &[OrderEdge]) -> Ins
     intents
 }
 
-/// A renamed resource is not probed before it has stopped under its previous name. That stop is certain, so its
-/// dependants must stop first.
+/// Treats a renamed resource as probed. Its real probes wait until it has stopped under its old name. But that stop is
+/// certain, so the resources that depend on it must stop first instead of waiting for the probes.
 fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
     if orderings.is_empty() {
         return;
@@ -160,11 +161,11 @@ fn treat_renamed_as_probed(ctx: &PlanContext<'_>, orderings: &[OrderEdge], inten
     }
 }
 
-/// One intent for each instance with a claim or an assignment. All claims stay so far.
+/// Creates an intent for each instance with a claim or an assignment. Every claim starts as `ClaimDisposition::Stay`.
 fn collect_intents<'a>(ctx: &PlanContext<'a>) -> InstanceIntents<'a> {
     let mut instances: IndexVec<InstanceIdx, InstanceIntent<'a>> = IndexVec::default();
 
-    // Both lists are in order of instance, so that one walk merges them.
+    // Claims and assignments are both sorted by instance, so a single pass can merge them.
     let claims = ctx.resources.iter_enumerated().flat_map(|(resource, resource_info)| {
         resource_info.claims.iter().map(move |live_claim| (Some(resource), live_claim))
     });

@@ -5,10 +5,10 @@ use crate::order::intents::InstanceIntents;
 use crate::place::order_edges::{InstancePairing, OrderEdge};
 use std::collections::BTreeMap;
 
-/// The instances of an order's `first`, by the instance of `then` that depends on them.
+/// For one order constraint, looks up which instances of `first` an instance of `then` depends on.
 pub struct PredecessorIndex<'l> {
     pub ordering: &'l OrderEdge,
-    /// By node: the copies on it. Filled only for `InstancePairing::SameNode`.
+    /// The replicas of the order's `first` resource on each node. Filled only for `InstancePairing::SameNode`.
     by_node: BTreeMap<NodeIdx, Vec<InstanceIdx>>,
 }
 

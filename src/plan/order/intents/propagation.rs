@@ -1,4 +1,4 @@
-//! Stops or demotes the instances whose requirements go away.
+//! Stops or demotes the instances that require a resource that is stopping or being demoted.
 
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
 use crate::order::intents::migration::allows_migration;
@@ -6,14 +6,15 @@ use crate::order::intents::predecessors::PredecessorIndex;
 use crate::order::intents::{ClaimDisposition, InstanceIntent, InstanceIntents};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
-use crate::place::order_edges::{InstancePairing, OrderEdge, requirement_sets};
+use crate::place::order_edges::{InstancePairing, OrderEdge, group_requirement_alternatives};
 use hafen_model::{OrderAction, OrderStrength, Reason, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Stops or demotes the instances that need something that goes away, until nothing changes.
+/// Stops or demotes the instances that require a resource that is stopping or being demoted. Repeats until nothing
+/// changes.
 pub(super) fn propagate_stops(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents: &mut InstanceIntents<'_>) {
     let mut requirements_by_first: BTreeMap<ResourceIdx, Vec<Vec<&OrderEdge>>> = BTreeMap::new();
-    for alternatives in requirement_sets(orderings)
+    for alternatives in group_requirement_alternatives(orderings)
         .into_iter()
         .filter(|alternatives| alternatives.iter().all(|ordering| ordering.symmetric))
     {
@@ -57,29 +58,30 @@ fn propagate_connection_stop(
     node: NodeIdx,
     intents: &mut InstanceIntents<'_>,
 ) -> BTreeSet<ResourceIdx> {
-    let mut changed = BTreeSet::new();
-    // A guest moves with its container. If the container migrates live, it does not matter how the connection follows.
+    let mut changed_resources = BTreeSet::new();
+    // A Pacemaker guest node moves with its container. If the container migrates live, the resources inside keep
+    // running, even if the connection restarts.
     if ctx.resources[connection].container.is_some_and(|container| intents.migrates_live(container)) {
-        return changed;
+        return changed_resources;
     }
     // If the connection failed and is being restored, the resources on the remote node go on running.
     let can_reconnect = ctx.resources[connection].container.is_none();
     if can_reconnect && ctx.resources[connection].claims.iter().any(|live_claim| live_claim.claim.failure.is_some()) {
-        return changed;
+        return changed_resources;
     }
     if !intents.of_resource(connection).any(InstanceIntent::is_stopping) {
-        return changed;
+        return changed_resources;
     }
     let reason = Reason::Follows { other: ctx.resources[connection].id.clone() };
     for intent in &mut intents.instances {
         for (live_claim, disposition) in &mut intent.claims {
             if live_claim.node == node && *disposition == ClaimDisposition::Stay {
                 *disposition = ClaimDisposition::Stop(reason.clone());
-                changed.extend(intent.resource);
+                changed_resources.extend(intent.resource);
             }
         }
     }
-    changed
+    changed_resources
 }
 
 /// Pacemaker reads a required order of two stops like this: whenever the first resource stops, so does the second.
@@ -107,31 +109,34 @@ fn propagate_stop_orders(ctx: &PlanContext<'_>, orderings: &[OrderEdge], intents
     }
 }
 
-/// Stops or demotes the instances for which none of these alternatives stays up. Returns whether anything changed.
+/// Stops or demotes each instance of `then` that has lost its requirement: none of the `first` resources in
+/// `alternatives` keeps running. Returns whether anything changed.
 fn propagate_requirement(
     ctx: &PlanContext<'_>,
     alternatives: &[&OrderEdge],
     intents: &mut InstanceIntents<'_>,
 ) -> bool {
     let Some(ordering) = alternatives.first() else { return false };
-    let gates_promotion = ordering.then_action == OrderAction::Promote;
-    let mut unsupported_claims = Vec::new();
+    let is_promotion_requirement = ordering.then_action == OrderAction::Promote;
+    let mut claims_without_requirement = Vec::new();
     let mut cancelled_migrations = Vec::new();
-    let mut supports: Option<Vec<RequirementSupport<'_>>> = None;
+    let mut availabilities: Option<Vec<RequirementAvailability<'_>>> = None;
     for &then in &intents.by_resource[ordering.then] {
         let intent = &intents.instances[then];
         if intent.migrates_live && !alternatives.iter().any(|ordering| allows_migration(ctx, ordering, intents)) {
             cancelled_migrations.push(then);
         }
-        if gates_promotion && intent.demote_reason.is_some() {
+        if is_promotion_requirement && intent.demote_reason.is_some() {
             continue;
         }
         for (claim_index, (live_claim, disposition)) in intent.claims.iter().enumerate() {
-            if *disposition != ClaimDisposition::Stay || (gates_promotion && live_claim.claim.role != Role::Promoted) {
+            if *disposition != ClaimDisposition::Stay
+                || (is_promotion_requirement && live_claim.claim.role != Role::Promoted)
+            {
                 continue;
             }
-            let supports = supports.get_or_insert_with(|| {
-                alternatives.iter().map(|ordering| RequirementSupport::new(ctx, ordering, intents)).collect()
+            let availabilities = availabilities.get_or_insert_with(|| {
+                alternatives.iter().map(|ordering| RequirementAvailability::new(ctx, ordering, intents)).collect()
             });
             // If the instance is leaving by migration, its new node counts. What it needs on the old node stays until
             // it has left.
@@ -139,41 +144,43 @@ fn propagate_requirement(
             if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove) {
                 node = ctx.migration_target(ordering.then).unwrap_or(node);
             }
-            if !supports.iter().any(|support| support.is_supported(ctx, intents, then, node)) {
-                unsupported_claims.push((then, claim_index));
+            if !availabilities.iter().any(|availability| availability.is_available_for(ctx, intents, then, node)) {
+                claims_without_requirement.push((then, claim_index));
             }
         }
     }
     for then in &cancelled_migrations {
         intents.instances[*then].migrates_live = false;
     }
-    for (then, claim_index) in &unsupported_claims {
+    for (then, claim_index) in &claims_without_requirement {
         let reason = Reason::Follows { other: ctx.resources[ordering.first].id.clone() };
         let intent = &mut intents.instances[*then];
-        if gates_promotion {
+        if is_promotion_requirement {
             intent.demote_reason.get_or_insert(reason);
         } else {
             intent.claims[*claim_index].1 = ClaimDisposition::Stop(reason);
         }
     }
-    !unsupported_claims.is_empty() || !cancelled_migrations.is_empty()
+    !claims_without_requirement.is_empty() || !cancelled_migrations.is_empty()
 }
 
-/// Whether the `first` resource of an order goes on running for the instances of `then`. Computed once for all of
-/// these.
-struct RequirementSupport<'l> {
+/// Tells whether the `first` resource of an order keeps running for the instances of `then`. It is computed once per
+/// order and shared by those instances.
+struct RequirementAvailability<'l> {
     predecessors: PredecessorIndex<'l>,
     needs_promoted: bool,
     /// Some node has not reported yet whether `first` runs there.
     is_unprobed: bool,
-    /// Covers all instances of `first`; None: each instance of `then` depends only on the ones that it is paired with.
+    /// The summary over all instances of `first`. None: each instance of `then` depends only on its paired instances,
+    /// and needs its own summary.
     shared_summary: Option<PredecessorSummary>,
-    /// If an uncloned resource needs a clone: the nodes on which a copy stops or, for Pacemaker, starts.
-    changing_nodes: BTreeSet<NodeIdx>,
-    clone_needs_clone: bool,
+    /// The nodes on which a replica of `first` stops (for Pacemaker: starts). Filled only if `first` is a clone and
+    /// `then` is not.
+    nodes_with_replica_changes: BTreeSet<NodeIdx>,
+    are_both_clones: bool,
 }
 
-impl<'l> RequirementSupport<'l> {
+impl<'l> RequirementAvailability<'l> {
     fn new(ctx: &PlanContext<'_>, ordering: &'l OrderEdge, intents: &InstanceIntents<'_>) -> Self {
         let predecessors = PredecessorIndex::new(ordering, intents);
         let needs_promoted = ordering.waits_for_promotion();
@@ -182,25 +189,25 @@ impl<'l> RequirementSupport<'l> {
             shared_summary =
                 Some(PredecessorSummary::new(ctx, intents, &intents.by_resource[ordering.first], needs_promoted));
         }
-        let needs_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
+        let requires_whole_clone = shared_summary.is_some() && ctx.resources[ordering.first].clone.is_some();
         let then_is_clone = ctx.resources[ordering.then].clone.is_some();
-        let mut changing_nodes = BTreeSet::new();
-        if needs_clone && !then_is_clone && !needs_promoted {
+        let mut nodes_with_replica_changes = BTreeSet::new();
+        if requires_whole_clone && !then_is_clone && !needs_promoted {
             for first in intents.of_resource(ordering.first) {
                 if ctx.quirks.has(Quirk::RestartPropagation) {
-                    changing_nodes.extend(first.start_node());
+                    nodes_with_replica_changes.extend(first.start_node());
                 } else if first.is_stopping() {
-                    changing_nodes.extend(first.claims.iter().map(|(live_claim, _)| live_claim.node));
+                    nodes_with_replica_changes.extend(first.claims.iter().map(|(live_claim, _)| live_claim.node));
                 }
             }
         }
         let is_unprobed = intents.is_unprobed[ordering.first] && !ctx.quirks.has(Quirk::NothingIsUnknown);
-        let clone_needs_clone = needs_clone && then_is_clone;
-        Self { predecessors, needs_promoted, is_unprobed, shared_summary, changing_nodes, clone_needs_clone }
+        let are_both_clones = requires_whole_clone && then_is_clone;
+        Self { predecessors, needs_promoted, is_unprobed, shared_summary, nodes_with_replica_changes, are_both_clones }
     }
 
     /// Whether instance `then` may go on running on this node.
-    fn is_supported(
+    fn is_available_for(
         &self,
         ctx: &PlanContext<'_>,
         intents: &InstanceIntents<'_>,
@@ -220,25 +227,25 @@ impl<'l> RequirementSupport<'l> {
                 &own_summary
             }
         };
-        if (self.is_unprobed || summary.any_unknown) && !summary.any_stopping {
+        if (self.is_unprobed || summary.any_outcome_unknown) && !summary.any_stopping {
             return true;
         }
         if let Some(min_instances) = self.predecessors.ordering.min_instances {
-            // Copies that are assigned but not running yet count too, so the dependants need not stop and wait for
+            // Replicas that are assigned but not running yet count too, so the dependants need not stop and wait for
             // them.
             return summary.up_or_assigned_count >= min_instances as usize;
         }
-        // Without `interleave`, one copy that restarts restarts all dependants. For Pacemaker, a copy that
-        // only starts does so too.
-        let all_restart = self.clone_needs_clone && summary.any_restarting;
-        summary.any_stays_up && !all_restart && !self.changing_nodes.contains(&node)
+        // Without `interleave`, one replica that restarts restarts all dependants. For Pacemaker, a replica that only
+        // starts does so too.
+        let restarts_all_dependants = self.are_both_clones && summary.any_restarting;
+        summary.any_stays_up && !restarts_all_dependants && !self.nodes_with_replica_changes.contains(&node)
     }
 }
 
-/// What certain instances of `first` are about to do.
+/// What some instances of an order's `first` resource are about to do: stop, restart or keep running.
 #[derive(Default)]
 struct PredecessorSummary {
-    any_unknown: bool,
+    any_outcome_unknown: bool,
     any_stopping: bool,
     any_restarting: bool,
     any_stays_up: bool,
@@ -256,8 +263,9 @@ impl PredecessorSummary {
         for &first in predecessors {
             let intent = &intents.instances[first];
             let stays_up = intent.stays_up(ctx, needs_promoted) || (intent.migrates_live && !needs_promoted);
-            // For Pacemaker, a stuck instance that failed does not run, and a lost node is gone.
-            summary.any_unknown |= intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::NothingIsUnknown);
+            // For Pacemaker no outcome is unknown: a blocked, failed instance counts as stopped, and so does everything
+            // on a lost node.
+            summary.any_outcome_unknown |= intent.has_unknown_outcome() && !ctx.quirks.has(Quirk::NothingIsUnknown);
             summary.any_stopping |= intent.is_stopping() || (needs_promoted && intent.is_demoted());
             summary.any_restarting |= is_restarting(ctx, intent, needs_promoted);
             summary.any_stays_up |= stays_up;

@@ -1,4 +1,4 @@
-//! Finds the copies of a clone that already have a node, and which of them must stay there.
+//! Finds the replicas of a clone that already have a node, and which of them must stay there.
 
 use crate::index::{CloneIdx, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
@@ -6,7 +6,7 @@ use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::Reason;
 use std::collections::BTreeMap;
 
-/// A copy that already has a node.
+/// A replica that already has a node.
 pub(super) struct ExistingInstance {
     pub number: u32,
     pub node: NodeIdx,
@@ -15,7 +15,8 @@ pub(super) struct ExistingInstance {
 }
 
 impl ExistingInstance {
-    /// Adds what another claim of the same copy shows. A pinned claim decides the node, else one on an available node.
+    /// Merges `other`, which comes from another claim of the same replica, into this entry. If the nodes differ, a
+    /// pinned claim wins. Otherwise a claim on an available node wins.
     fn merge(&mut self, ctx: &PlanContext<'_>, other: Self) {
         let is_newly_pinned = other.pinned_placement.is_some() && self.pinned_placement.is_none();
         if is_newly_pinned || (!ctx.nodes[self.node].is_available() && ctx.nodes[other.node].is_available()) {
@@ -29,7 +30,8 @@ impl ExistingInstance {
 }
 
 impl Placer<'_, '_> {
-    /// Copies with a claim, or with an assignment but no claim yet. One entry per number.
+    /// The replicas of a clone that have a claim, or an assignment but no claim yet. There is one entry per replica
+    /// number.
     pub(super) fn existing_instances(&self, clone: CloneIdx) -> Vec<ExistingInstance> {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
@@ -37,7 +39,8 @@ impl Placer<'_, '_> {
         for &member in &clone_info.members {
             for live_claim in &ctx.resources[member].claims {
                 let number = live_claim.key.instance.number.unwrap_or(0);
-                // The connection into a container on a remote node does not show where the copy is.
+                // A bundle's container may run on a remote node while its connection resource runs on a cluster node.
+                // The claim of that connection does not show where the replica runs.
                 let is_remote_connection = Some(member) == clone_info.connection && spans_nodes(ctx, clone, live_claim);
                 if is_remote_connection || !clone_info.allows_number(number) {
                     continue;
@@ -49,7 +52,7 @@ impl Placer<'_, '_> {
                     pinned_placement: self.pinned_instance(clone, member, number, live_claim),
                 };
                 match existing.get_mut(&number) {
-                    Some(known) => known.merge(ctx, instance),
+                    Some(known_instance) => known_instance.merge(ctx, instance),
                     None => {
                         existing.insert(number, instance);
                     }
@@ -60,7 +63,8 @@ impl Placer<'_, '_> {
         existing.into_values().collect()
     }
 
-    /// The placement of a copy that must stay because of this claim of one of its members.
+    /// The placement of a replica that must stay on the node of `live_claim`, for example because `member` is
+    /// unmanaged. None: the replica is free to move.
     fn pinned_instance(
         &self,
         clone: CloneIdx,
@@ -74,12 +78,13 @@ impl Placer<'_, '_> {
             None if is_left_alone => PlacedInstance::pinned_to_claim(live_claim, Reason::Unmanaged),
             None => return None,
         };
-        let running_members = self.pinned_running_members(clone, number, live_claim.node);
-        Some(PlacedInstance { number: Some(number), running_members, ..pinned })
+        let running_member_count = self.count_pinned_members(clone, number, live_claim.node);
+        Some(PlacedInstance { number: Some(number), running_member_count, ..pinned })
     }
 
-    /// How many members of a pinned copy run: those with a claim, and those that may still start.
-    fn pinned_running_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
+    /// How many group members run in a replica that must stay on `node`. Counts from the first member, and ends at a
+    /// member that has no claim and may not start.
+    fn count_pinned_members(&self, clone: CloneIdx, number: u32, node: NodeIdx) -> usize {
         let ctx = self.ctx;
         let members = &ctx.clones[clone].members;
         for (position, &member) in members.iter().enumerate() {
@@ -94,7 +99,8 @@ impl Placer<'_, '_> {
         members.len()
     }
 
-    /// Adds the copies without a claim that were stopped on their assigned node, as for a restart.
+    /// Adds the replicas that have no claim because they were stopped on their assigned node, for example during a
+    /// restart.
     fn add_assigned_instances(&self, clone: CloneIdx, existing: &mut BTreeMap<u32, ExistingInstance>) {
         let ctx = self.ctx;
         let clone_info = &ctx.clones[clone];
@@ -105,7 +111,7 @@ impl Placer<'_, '_> {
         {
             let Some(number) = id.number else { continue };
             let Some(&node) = ctx.node_indexes.get(&assignment.to.node) else { continue };
-            // A copy that never ran there may as well start elsewhere.
+            // A replica that never ran on its assigned node may as well start elsewhere.
             let has_run = ctx.stopped_at(first_member, node).is_some();
             if has_run && ctx.nodes[node].is_available() && clone_info.allows_number(number) {
                 existing.entry(number).or_insert(ExistingInstance {
@@ -119,7 +125,7 @@ impl Placer<'_, '_> {
     }
 }
 
-/// Whether the copy that a claim belongs to also has a claim on another node.
+/// Whether the replica that a claim belongs to also has a claim on another node.
 fn spans_nodes(ctx: &PlanContext<'_>, clone: CloneIdx, live_claim: &LiveClaim<'_>) -> bool {
     let number = live_claim.key.instance.number;
     let mut claims = ctx.clones[clone].members.iter().flat_map(|member| ctx.claims_of(*member, number));

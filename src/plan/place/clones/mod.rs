@@ -1,13 +1,14 @@
-//! Places the copies of a clone.
+//! Places the replicas of a clone.
 //!
-//! Input: a [`Placer`] in which everything that the clone is colocated with is placed. Output: its copies with their
+//! Input: a [`Placer`] in which everything that the clone is colocated with is placed. Output: its replicas with their
 //! nodes.
 //!
-//! As in Pacemaker Explained, "Clones": a copy stays on its node if that node is among the best. If there are fewer
-//! copies than nodes, healthy copies are kept before others. New copies go to the best nodes, spread evenly. A copy
-//! keeps its number as long as it has a claim, whatever `max` becomes; new copies get the smallest free numbers.
+//! As in Pacemaker Explained, "Clones": a replica stays on its node if that node is among the best. If there are fewer
+//! replicas than nodes, healthy replicas are kept before others. New replicas go to the best nodes, spread evenly. A
+//! replica keeps its number as long as it has a claim, whatever `max` becomes; new replicas get the smallest free
+//! numbers.
 //!
-//! A copy of a group goes only to a node where every member may run.
+//! A replica of a group goes only to a node where every member may run.
 
 mod existing;
 mod slots;
@@ -26,21 +27,22 @@ use hafen_model::Score;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The scores by which the copies of a clone are distributed.
+/// The scores by which the replicas of a clone are distributed.
 struct CloneScores {
-    /// The scores of the members, without colocations.
-    own: NodeScores,
-    /// The same with colocations.
-    combined: NodeScores,
-    /// What a copy adds to the score of its current node.
+    /// The node scores of the clone's members, without the effect of colocations.
+    without_colocations: NodeScores,
+    /// The node scores of the clone's members, with the effect of colocations.
+    with_colocations: NodeScores,
+    /// What a replica adds to the score of its current node.
     stickiness: Score,
 }
 
 impl Placer<'_, '_> {
-    /// The sum of the members' scores: a node where one member may not run is excluded for all.
+    /// The node scores of a clone: the sum of its members' scores. A node that is banned for one member is banned for
+    /// the whole clone.
     ///
-    /// If a member would exclude every node, a running cluster ignores that member here, so that the members before it
-    /// go on running. Pacemaker stops them.
+    /// A running cluster ignores a member that is banned from every node, so that the earlier members of the group keep
+    /// running. Pacemaker stops them.
     pub fn clone_base_scores(&self, clone: CloneIdx) -> NodeScores {
         let members = &self.ctx.clones[clone].members;
         let Some((first_member, later_members)) = members.split_first() else {
@@ -57,7 +59,7 @@ impl Placer<'_, '_> {
         scores
     }
 
-    /// Chooses the nodes for the copies of a clone. Returns the copies in order of number.
+    /// Chooses the nodes for the replicas of a clone. Returns the replicas in order of number.
     pub fn place_clone(&mut self, unit: UnitIdx, clone: CloneIdx) -> Vec<PlacedInstance> {
         let clone_info = &self.ctx.clones[clone];
         let Some(&first_member) = clone_info.members.first() else { return Vec::new() };
@@ -65,11 +67,13 @@ impl Placer<'_, '_> {
         let existing = self.existing_instances(clone);
         let mut instances: Vec<PlacedInstance> =
             existing.iter().filter_map(|existing| existing.pinned_placement.clone()).collect();
-        let unpinned: Vec<&ExistingInstance> =
+        let unpinned_instances: Vec<&ExistingInstance> =
             existing.iter().filter(|existing| existing.pinned_placement.is_none()).collect();
         if let Some(reason) = stop_reason {
             instances.extend(
-                unpinned.iter().map(|existing| PlacedInstance::unplaced(Some(existing.number), reason.clone())),
+                unpinned_instances
+                    .iter()
+                    .map(|existing| PlacedInstance::unplaced(Some(existing.number), reason.clone())),
             );
             return instances;
         }
@@ -82,7 +86,7 @@ impl Placer<'_, '_> {
         {
             own_scores = retry_scores;
         }
-        // Mandatory constraints decide which nodes may have a copy. Preferences only sort these nodes.
+        // Mandatory constraints decide which nodes may have a replica. Preferences only sort these nodes.
         let trace = self.trace.take();
         let mandatory_scores = self.add_primary_scores(unit, own_scores.clone(), ColocationFilter::Mandatory);
         self.trace = trace;
@@ -90,8 +94,8 @@ impl Placer<'_, '_> {
             self.add_promotion_scores(clone, &mut own_scores);
         }
         let scores = CloneScores {
-            combined: self.combined_scores(unit, own_scores.clone()),
-            own: own_scores,
+            with_colocations: self.combined_scores(unit, own_scores.clone()),
+            without_colocations: own_scores,
             stickiness: self.clone_stickiness(clone),
         };
         let mut slots = CloneSlots::new(self, clone, &mandatory_scores, &instances);
@@ -99,7 +103,7 @@ impl Placer<'_, '_> {
             slots.retain_nodes(|node| self.has_capacity_for(first_member, node));
         }
         let saved_scores = self.final_scores[unit].clone();
-        let instances = self.distribute_instances(clone, scores, slots, unpinned, instances);
+        let instances = self.distribute_instances(clone, scores, slots, unpinned_instances, instances);
         self.final_scores[unit] = saved_scores;
         if self.ctx.uses_capacity {
             let mut free_node_scores = mandatory_scores;
@@ -112,23 +116,25 @@ impl Placer<'_, '_> {
         instances
     }
 
-    /// The stickiness of one copy. A resource inside a container sticks to the container, so it does not count.
+    /// The stickiness of one replica: the sum over its members. The resource inside a bundle's container is left out,
+    /// because it sticks to the container and not to the node.
     fn clone_stickiness(&self, clone: CloneIdx) -> Score {
         let clone_info = &self.ctx.clones[clone];
         let members = clone_info.members.iter().filter(|member| Some(**member) != clone_info.inner_resource);
         Score::new(members.map(|member| i64::from(self.ctx.resources[*member].spec.stickiness)).sum())
     }
 
-    /// The scores for one more copy, without its stickiness.
+    /// The node scores for the next replica to be placed, without its stickiness.
     fn scores_for_next_instance(&mut self, clone: CloneIdx, scores: &CloneScores, slots: &CloneSlots) -> NodeScores {
         let unit = self.ctx.unit_of_resource[self.ctx.clones[clone].members[0]];
-        if self.ctx.quirks.has(Quirk::PerInstanceScores) && !self.avoids_single_instance(unit) {
-            return self.rescore_free_nodes(unit, slots.ban_taken_nodes(&scores.own));
+        if self.ctx.quirks.has(Quirk::PerInstanceScores) && !self.is_interleaved_and_anti_colocated(unit) {
+            return self.rescore_free_nodes(unit, slots.ban_taken_nodes(&scores.without_colocations));
         }
-        scores.combined.clone()
+        scores.with_colocations.clone()
     }
 
-    /// Adds to the pinned copies in `instances` those that stay, those that move, and new ones.
+    /// Places all replicas that are not pinned: those that stay, those that move, and new ones. `instances` holds the
+    /// pinned replicas, and the result includes them.
     fn distribute_instances(
         &mut self,
         clone: CloneIdx,
@@ -141,11 +147,11 @@ impl Placer<'_, '_> {
         let clone_info = &ctx.clones[clone];
         let unit = ctx.unit_of_resource[clone_info.members[0]];
         if clone_info.max_instances < slots.eligible_node_count() && !ctx.quirks.has(Quirk::PerInstanceScores) {
-            self.add_promotion_scores(clone, &mut scores.combined);
+            self.add_promotion_scores(clone, &mut scores.with_colocations);
         }
         for node in instances.iter().filter_map(|pinned| pinned.node) {
             for &member in &clone_info.members {
-                self.account_instance(member, node);
+                self.add_to_node_load(member, node);
             }
         }
         if self.is_traced(unit) {
@@ -157,17 +163,17 @@ impl Placer<'_, '_> {
         }
 
         existing.sort_by_key(|instance| {
-            (Reverse(instance.is_healthy), Reverse(scores.combined[instance.node]), instance.number)
+            (Reverse(instance.is_healthy), Reverse(scores.with_colocations[instance.node]), instance.number)
         });
-        let mut displaced = Vec::new();
+        let mut displaced_instances = Vec::new();
         for &instance in &existing {
             if self.should_stay(clone, instance, &scores, &slots) {
                 instances.push(self.place_instance(clone, instance.number, instance.node, &mut slots));
             } else {
-                displaced.push(instance);
+                displaced_instances.push(instance);
             }
         }
-        self.place_remaining_instances(clone, &scores, &mut slots, &displaced, &mut instances);
+        self.place_remaining_instances(clone, &scores, &mut slots, &displaced_instances, &mut instances);
         self.reserve_connections(clone, &instances);
 
         instances.sort_by_key(|instance| {
@@ -179,7 +185,7 @@ impl Placer<'_, '_> {
         instances
     }
 
-    /// Whether a copy keeps its node, given the copies that were placed before it.
+    /// Whether a replica keeps its node, given the replicas that were placed before it.
     fn should_stay(
         &self,
         clone: CloneIdx,
@@ -188,8 +194,8 @@ impl Placer<'_, '_> {
         slots: &CloneSlots,
     ) -> bool {
         let clone_info = &self.ctx.clones[clone];
-        // A failed copy goes to the best node like a new one. Copies of an anonymous clone are interchangeable, so
-        // there a failed copy may stay.
+        // A failed replica of a globally unique clone goes to the best node, like a new one. Replicas of an anonymous
+        // clone are interchangeable, so a failed one may stay.
         if !instance.is_healthy && clone_info.spec.globally_unique {
             return false;
         }
@@ -199,47 +205,50 @@ impl Placer<'_, '_> {
         if !slots.can_take(instance.node) || slots.has_fair_share(instance.node) {
             return false;
         }
-        let current_score = scores.combined[instance.node] + scores.stickiness;
-        let better_node_count = slots.free_nodes().filter(|node| scores.combined[*node] > current_score).count();
-        // For Pacemaker, each copy moves to any better node. Where every node has a copy, that would only renumber
-        // them.
+        let current_score = scores.with_colocations[instance.node] + scores.stickiness;
+        let better_node_count =
+            slots.free_nodes().filter(|node| scores.with_colocations[*node] > current_score).count();
+        // Pacemaker moves a replica whenever a better node is free. If every node has a replica, such moves would only
+        // renumber the replicas, so this rule applies only with spare nodes.
         if self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
             return better_node_count == 0;
         }
-        // A better score alone moves a copy only if the better nodes can take all copies that are still to be placed.
-        better_node_count < slots.remaining()
+        // A better score alone moves a replica only if the better nodes can take all replicas that are still to be
+        // placed.
+        better_node_count < slots.remaining_count()
     }
 
-    /// Finds nodes for the copies that do not stay, and then for new copies, which get the smallest free numbers.
+    /// Finds nodes for the replicas that do not stay, and then for new replicas, which get the smallest free numbers.
     fn place_remaining_instances(
         &mut self,
         clone: CloneIdx,
         scores: &CloneScores,
         slots: &mut CloneSlots,
-        displaced: &[&ExistingInstance],
+        displaced_instances: &[&ExistingInstance],
         instances: &mut Vec<PlacedInstance>,
     ) {
         let ctx = self.ctx;
         let previous_nodes: BTreeMap<u32, NodeIdx> =
-            displaced.iter().map(|instance| (instance.number, instance.node)).collect();
-        let mut numbers: Vec<u32> = displaced.iter().map(|instance| instance.number).collect();
+            displaced_instances.iter().map(|instance| (instance.number, instance.node)).collect();
+        let mut replica_numbers: Vec<u32> = displaced_instances.iter().map(|instance| instance.number).collect();
         let mut used_numbers: BTreeSet<u32> = instances.iter().filter_map(|instance| instance.number).collect();
-        used_numbers.extend(&numbers);
-        numbers.extend((0..=u32::MAX).filter(|number| !used_numbers.contains(number)).take(slots.remaining()));
-        for number in numbers {
+        used_numbers.extend(&replica_numbers);
+        replica_numbers
+            .extend((0..=u32::MAX).filter(|number| !used_numbers.contains(number)).take(slots.remaining_count()));
+        for number in replica_numbers {
             let current_node = previous_nodes.get(&number).copied();
             let mut instance_scores = self.scores_for_next_instance(clone, scores, slots);
             if let Some(current_node) = current_node {
                 instance_scores[current_node] += scores.stickiness;
                 if ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
                     let other_nodes = previous_nodes.values().copied().filter(|node| *node != current_node);
-                    self.remove_attraction(clone, other_nodes, &mut instance_scores);
+                    self.subtract_promotion_scores(clone, other_nodes, &mut instance_scores);
                 }
             }
             if ctx.clones[clone].connection.is_some() {
                 penalize_remote_hosts(ctx, &mut instance_scores);
             }
-            if slots.remaining() > 0
+            if slots.remaining_count() > 0
                 && let Some(node) = self.choose_node_for_instance(clone, &instance_scores, current_node, slots)
             {
                 instances.push(self.place_instance(clone, number, node, slots));
@@ -250,7 +259,8 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Adds the promotion scores, so that they attract the copies if there are fewer of these than nodes.
+    /// Adds each node's promotion score to `scores`. If a clone has fewer replicas than nodes, the replicas then prefer
+    /// nodes where they can be promoted.
     pub fn add_promotion_scores(&self, clone: CloneIdx, scores: &mut NodeScores) {
         let clone_info = &self.ctx.clones[clone];
         if clone_info.bundle.is_none() && clone_info.spec.promotable.is_some() {
@@ -260,7 +270,7 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// The node for one more copy. If capacity counts, the node must have room for it.
+    /// The node for one more replica. If capacity counts, the node must have room for it.
     fn choose_node_for_instance(
         &self,
         clone: CloneIdx,
@@ -285,7 +295,7 @@ impl Placer<'_, '_> {
         }
     }
 
-    /// Gives a node one copy, with as many members as the node may run.
+    /// Places one replica on `node`. Of a cloned group, it includes the leading members that may run there.
     fn place_instance(
         &mut self,
         clone: CloneIdx,
@@ -298,17 +308,18 @@ impl Placer<'_, '_> {
         let clone_info = &ctx.clones[clone];
         let members = &clone_info.members;
         // The node was chosen because the first member may run there.
-        let mut running_members = 1 + members[1..].iter().take_while(|member| self.may_run_on(**member, node)).count();
+        let mut running_member_count =
+            1 + members[1..].iter().take_while(|member| self.may_run_on(**member, node)).count();
         let connection_node = match clone_info.connection {
             Some(connection) if ctx.nodes[node].remote_access.is_some() => self.connection_node_for(connection, number),
             Some(_) | None => None,
         };
-        for (position, &member) in members[..running_members].iter().enumerate() {
+        for (position, &member) in members[..running_member_count].iter().enumerate() {
             if Some(member) == clone_info.inner_resource {
                 continue;
             }
             if position > 0 && ctx.uses_capacity && !self.has_capacity_for(member, node) {
-                running_members = position;
+                running_member_count = position;
                 break;
             }
             // For Pacemaker, an unmanaged member adds no load to a node where it does not run.
@@ -317,15 +328,16 @@ impl Placer<'_, '_> {
                 continue;
             }
             let host = if Some(member) == clone_info.connection { connection_node.unwrap_or(node) } else { node };
-            self.account_instance(member, host);
+            self.add_to_node_load(member, host);
         }
         let claims = &ctx.resources[members[0]].claims;
         let live_claim = claims.iter().find(|live_claim| live_claim.key.instance.number == Some(number));
         let reason = reason_for_node(ctx, members[0], live_claim, node);
-        PlacedInstance { running_members, connection_node, ..PlacedInstance::on_node(Some(number), node, reason) }
+        PlacedInstance { running_member_count, connection_node, ..PlacedInstance::on_node(Some(number), node, reason) }
     }
 
-    /// Whether a member's own scores allow this node. A failed start that is due for a retry does not ban it.
+    /// Whether a group member may run on `node`, without regard to colocations. A failed start that is due for a retry
+    /// does not ban the node.
     fn may_run_on(&self, member: ResourceIdx, node: NodeIdx) -> bool {
         let base_scores = &self.base_scores[member];
         let retry_score = base_scores.retry_scores.as_ref().map_or(Score::NEVER, |scores| scores[node]);

@@ -1,22 +1,23 @@
-//! Counts how many copies of a clone each node can still take.
+//! Counts how many replicas of a clone each node can still take.
 
 use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores};
 use crate::pacemaker::quirks::Quirk;
 use crate::place::placer::{PlacedInstance, Placer};
 use hafen_model::Score;
 
-/// How many copies each node can still take.
+/// How many replicas each node can still take.
 pub(super) struct CloneSlots {
-    free_by_node: IndexVec<NodeIdx, usize>,
-    taken_by_node: IndexVec<NodeIdx, usize>,
-    total_taken: usize,
-    /// How many nodes may have a copy.
+    free_slots_by_node: IndexVec<NodeIdx, usize>,
+    taken_slots_by_node: IndexVec<NodeIdx, usize>,
+    taken_slot_count: usize,
+    /// How many nodes may have a replica.
     eligible_count: usize,
     max_instances: usize,
 }
 
 impl CloneSlots {
-    /// Gives slots to the nodes that `scores` allow, and takes those of the pinned copies.
+    /// Gives `max_per_node` slots to each node that `scores` allow, and marks the slots of the pinned replicas as
+    /// taken.
     pub fn new(
         placer: &Placer<'_, '_>,
         clone: CloneIdx,
@@ -25,14 +26,14 @@ impl CloneSlots {
     ) -> Self {
         let clone_info = &placer.ctx.clones[clone];
         let mut slots = Self {
-            free_by_node: IndexVec::filled(0, scores.len()),
-            taken_by_node: IndexVec::filled(0, scores.len()),
-            total_taken: 0,
+            free_slots_by_node: IndexVec::filled(0, scores.len()),
+            taken_slots_by_node: IndexVec::filled(0, scores.len()),
+            taken_slot_count: 0,
             eligible_count: 0,
             max_instances: clone_info.max_instances,
         };
         for node in placer.allowed_nodes(scores) {
-            slots.free_by_node[node] = clone_info.max_per_node;
+            slots.free_slots_by_node[node] = clone_info.max_per_node;
             slots.eligible_count += 1;
         }
         for node in pinned_instances.iter().filter_map(|instance| instance.node) {
@@ -41,11 +42,11 @@ impl CloneSlots {
         slots
     }
 
-    /// Takes the free slots from the nodes that are not allowed.
+    /// Removes the free slots of the nodes for which `is_allowed` returns false.
     pub fn retain_nodes(&mut self, is_allowed: impl Fn(NodeIdx) -> bool) {
-        for node in self.free_by_node.indexes() {
-            if self.free_by_node[node] > 0 && !is_allowed(node) {
-                self.free_by_node[node] = 0;
+        for node in self.free_slots_by_node.indexes() {
+            if self.free_slots_by_node[node] > 0 && !is_allowed(node) {
+                self.free_slots_by_node[node] = 0;
                 self.eligible_count -= 1;
             }
         }
@@ -55,40 +56,40 @@ impl CloneSlots {
         self.eligible_count
     }
 
-    /// How many more copies can be placed.
-    pub fn remaining(&self) -> usize {
-        self.max_instances.saturating_sub(self.total_taken).min(self.free_by_node.iter().sum())
+    /// How many more replicas can be placed.
+    pub fn remaining_count(&self) -> usize {
+        self.max_instances.saturating_sub(self.taken_slot_count).min(self.free_slots_by_node.iter().sum())
     }
 
     pub fn can_take(&self, node: NodeIdx) -> bool {
-        self.total_taken < self.max_instances && self.free_by_node[node] > 0
+        self.taken_slot_count < self.max_instances && self.free_slots_by_node[node] > 0
     }
 
-    /// Whether a node has as many copies as an even distribution would give it.
+    /// Whether a node has as many replicas as an even distribution would give it.
     pub fn has_fair_share(&self, node: NodeIdx) -> bool {
-        self.taken_by_node[node] >= (self.max_instances / self.eligible_count.max(1)).max(1)
+        self.taken_slots_by_node[node] >= (self.max_instances / self.eligible_count.max(1)).max(1)
     }
 
     pub fn free_nodes(&self) -> impl Iterator<Item = NodeIdx> {
-        self.free_by_node.indexes().filter(|node| self.free_by_node[*node] > 0)
+        self.free_slots_by_node.indexes().filter(|node| self.free_slots_by_node[*node] > 0)
     }
 
     /// The scores, with a ban on each node that has no free slot.
     pub fn ban_taken_nodes(&self, scores: &NodeScores) -> NodeScores {
         scores
             .iter()
-            .zip(&self.free_by_node)
+            .zip(&self.free_slots_by_node)
             .map(|(score, free)| if *free > 0 { *score } else { Score::NEVER })
             .collect()
     }
 
     pub fn take(&mut self, node: NodeIdx) {
-        self.free_by_node[node] = self.free_by_node[node].saturating_sub(1);
-        self.taken_by_node[node] += 1;
-        self.total_taken += 1;
+        self.free_slots_by_node[node] = self.free_slots_by_node[node].saturating_sub(1);
+        self.taken_slots_by_node[node] += 1;
+        self.taken_slot_count += 1;
     }
 
-    /// The node for one more copy.
+    /// Chooses the best node with a free slot for the next replica.
     pub fn choose_node(
         &self,
         placer: &Placer<'_, '_>,

@@ -128,8 +128,8 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    fn bundle_part(&self, name: &ResourceId, bundle: &Bundle, wanted: BundlePart) -> Option<ResourceIdx> {
-        let (_, id) = bundle.parts(name).into_iter().find(|(part, _)| *part == wanted)?;
+    fn bundle_part(&self, name: &ResourceId, bundle: &Bundle, wanted_part: BundlePart) -> Option<ResourceIdx> {
+        let (_, id) = bundle.parts(name).into_iter().find(|(part, _)| *part == wanted_part)?;
         self.resource_indexes.get(&id).copied()
     }
 
@@ -162,7 +162,7 @@ impl<'a> PlanContext<'a> {
         for (key, record) in &self.state.history {
             let Some(resource) = cursor.find(&key.instance.resource) else { continue };
             let Some(&node) = self.node_indexes.get(&key.node) else { continue };
-            if record.stopped && self.is_failure_remembered(resource, record) {
+            if record.stopped && self.is_failure_unexpired(resource, record) {
                 let message = format!("{} failed on {} (onFail: Stop)", key.instance, key.node);
                 self.resources[resource].stop_reason.get_or_insert(Reason::FailedBlocked { what: message });
             }
@@ -172,8 +172,8 @@ impl<'a> PlanContext<'a> {
 
     /// Fills in `unprobed_nodes` and `missing_agent_probes` of each resource.
     ///
-    /// Walks through resources and probes side by side, as both are in order of name. Most pairs of a resource and a
-    /// node have a probe, so the probes are the largest part of the input.
+    /// Walks through resources and probes side by side, because both are sorted by resource name. Most pairs of a
+    /// resource and a node have a probe, so the probes are the largest part of the input.
     fn add_probes(&mut self) {
         let must_probe: IndexVec<NodeIdx, bool> = self.nodes.iter().map(NodeInfo::must_be_probed).collect();
         let boots: IndexVec<NodeIdx, _> =
@@ -184,10 +184,11 @@ impl<'a> PlanContext<'a> {
         for resource_info in &mut self.resources {
             has_reported.fill(false);
             let mut node_cursor = SortedNameCursor::new(&node_ids);
-            let mut identity = None;
+            let mut cached_identity_digest = None;
             while let Some((key, probe)) = next_probe_of(&mut probes, resource_info.id) {
                 let Some(node) = node_cursor.find(&key.node) else { continue };
-                let current_identity = *identity.get_or_insert_with(|| resource_info.spec.identity_digest());
+                let current_identity =
+                    *cached_identity_digest.get_or_insert_with(|| resource_info.spec.identity_digest());
                 if boots[node] == Some(&probe.incarnation.boot) && probe.identity == current_identity {
                     has_reported[node] = probe.reading.proves_stopped();
                     if probe.reading == MonitorResult::NotInstalled
@@ -228,7 +229,7 @@ impl<'a> PlanContext<'a> {
                         resource_info.is_managed = false;
                     }
                 }
-                // `classify_nodes` has already applied these.
+                // `classify_nodes` has already applied the overrides that concern nodes.
                 (OverrideScope::Cluster | OverrideScope::Node(_), _) => {}
             }
         }
@@ -293,7 +294,7 @@ impl<'a> PlanContext<'a> {
     }
 }
 
-/// Finds names in a sorted list. Callers must look them up in the same order.
+/// Finds names in a sorted list in one forward pass. Callers must look the names up in ascending order.
 struct SortedNameCursor<'c, I, T> {
     names: &'c IndexVec<I, &'c T>,
     position: usize,
@@ -316,7 +317,8 @@ impl<'c, I: Idx, T: Ord> SortedNameCursor<'c, I, T> {
     }
 }
 
-/// The next probe of a resource. Skips probes of resources that are not in the spec.
+/// Takes the next probe result of `resource` from the sorted iterator. Skips the results of resources that are not in
+/// the spec.
 fn next_probe_of<'a>(
     probes: &mut Peekable<btree_map::Iter<'a, ProbeKey, Probe>>,
     resource: &ResourceId,
@@ -333,7 +335,7 @@ fn next_probe_of<'a>(
     }
 }
 
-/// Whether a resource represents a fence device, as in a CIB.
+/// Whether the agent has the class `stonith`. Pacemaker's CIB describes fence devices as such resources.
 fn is_fence_device(agent: &AgentRef) -> bool {
     match agent {
         AgentRef::Foreign { class, .. } => class == "stonith",

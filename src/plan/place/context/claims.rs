@@ -7,7 +7,7 @@ use hafen_model::{DriftPolicy, InstanceDefinition, LogIndex};
 use hafen_state::{Claim, Phase, ProbeKey, RELOAD_LEVEL};
 
 impl<'a> PlanContext<'a> {
-    /// The claims of one copy.
+    /// The claims of one replica.
     pub fn claims_of(&self, resource: ResourceIdx, number: Option<u32>) -> &[LiveClaim<'a>] {
         let claims = &self.resources[resource].claims;
         let start = claims.partition_point(|live_claim| live_claim.key.instance.number < number);
@@ -21,17 +21,19 @@ impl<'a> PlanContext<'a> {
         self.node_indexes.get(&assignment.to.node).copied()
     }
 
-    /// The node with the oldest claim of a resource that runs once. Claims on unclean nodes come last. In a preview so
-    /// does the target of a migration, because imported claims have no age.
+    /// The node on which an uncloned resource runs now: that of its oldest claim. Claims on unclean nodes are
+    /// considered last. In a preview of Pacemaker's plan, the target of a migration is considered late too, because
+    /// imported claims have no age.
     pub fn current_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
-        let oldest = self.resources[resource].claims.iter().min_by_key(|live_claim| {
+        let oldest_claim = self.resources[resource].claims.iter().min_by_key(|live_claim| {
             let is_arriving = self.quirks.has(Quirk::MigrationAsMove) && live_claim.claim.phase == Phase::MigratingFrom;
             (self.nodes[live_claim.node].is_unclean(), is_arriving, live_claim.claim.epoch)
         })?;
-        Some(oldest.node)
+        Some(oldest_claim.node)
     }
 
-    /// When a release showed that a resource had stopped on a node. None: it did not stop there since the node booted.
+    /// The log index at which `node` released its claim on a stopped resource. None: the resource has not stopped there
+    /// since the node booted.
     pub fn stopped_at(&self, resource: ResourceIdx, node: NodeIdx) -> Option<LogIndex> {
         let key = ProbeKey { resource: self.resources[resource].id.clone(), node: self.nodes[node].id.clone() };
         self.state.probes.get(&key).filter(|probe| probe.is_release()).map(|probe| probe.at)
@@ -52,8 +54,8 @@ impl<'a> PlanContext<'a> {
             && self.spec.reload(&claimed_definition.resource, self.resources[resource].spec).is_some()
     }
 
-    /// Whether a claim and the current definition agree on being promotable. A copy started as not promotable can never
-    /// be promoted, nor the other way round.
+    /// Whether the definition that an instance was started with and the current definition agree on `promotable`. A
+    /// running replica cannot change between promotable and not promotable.
     fn agrees_on_promotable(&self, resource: ResourceIdx, claimed_definition: &InstanceDefinition) -> bool {
         let was_promotable = claimed_definition.clone.as_ref().map(|clone| clone.promoted_max.is_some());
         self.quirks.has(Quirk::IgnoresStartDefinition)
@@ -66,7 +68,7 @@ impl<'a> PlanContext<'a> {
         if resource_info.clone.is_some() || resource_info.claims.len() != 2 {
             return None;
         }
-        // A failed migration ends on both nodes. Pacemaker continues it.
+        // A failed migration is over, so failed claims do not count. Pacemaker would continue the migration.
         let claims = resource_info
             .claims
             .iter()
@@ -76,7 +78,8 @@ impl<'a> PlanContext<'a> {
         has_source.then_some(target.node)
     }
 
-    /// Whether the instance with this claim and both nodes are fit for a live migration. Constraints do not count here.
+    /// Whether an instance can migrate live from `source` to `target`: it is migratable and healthy, and both nodes are
+    /// online. Constraints are not checked.
     pub fn is_migratable(&self, resource: ResourceIdx, claim: &Claim, source: NodeIdx, target: NodeIdx) -> bool {
         let resource_info = &self.resources[resource];
         resource_info.spec.migratable
@@ -99,13 +102,14 @@ impl<'a> PlanContext<'a> {
         }
         let counts_failed = self.quirks.has(Quirk::MultipleActiveAsWhole);
         let claims = resource_info.claims.iter().map(|live_claim| live_claim.claim);
-        let active =
+        let active_claims =
             claims.filter(|claim| claim.phase != Phase::Stopping && (counts_failed || claim.failure.is_none()));
-        active.count() > 1 && self.migration_target(resource).is_none()
+        active_claims.count() > 1 && self.migration_target(resource).is_none()
     }
 
-    /// The node where a resource runs without being assigned there, if the drift policy is to report this and not to
-    /// correct it. A resource that runs nowhere else, and may run, is adopted there instead.
+    /// The node on which a probe found the resource running although it is not assigned there (drift). None if the
+    /// drift policy is `Correct`. Also None if the resource may run and runs only there, because the leader then
+    /// assigns it to that node.
     pub fn drifted_node(&self, resource: ResourceIdx) -> Option<NodeIdx> {
         let resource_info = &self.resources[resource];
         if self.spec.cluster.drift_policy == DriftPolicy::Correct
@@ -118,14 +122,14 @@ impl<'a> PlanContext<'a> {
             return None;
         }
         let assigned_node = self.assigned_node(resource);
-        let misplaced = resource_info.claims.iter().find(|live_claim| {
+        let misplaced_claim = resource_info.claims.iter().find(|live_claim| {
             live_claim.claim.found_by_probe && live_claim.claim.is_running() && assigned_node != Some(live_claim.node)
         })?;
-        Some(misplaced.node)
+        Some(misplaced_claim.node)
     }
 
-    /// Whether maintenance on one node protects the resource on all nodes. Pacemaker then leaves a resource
-    /// that is active more than once alone everywhere.
+    /// Whether a resource is left alone on all nodes because one of the nodes where it runs is in maintenance. Only
+    /// Pacemaker does this, and it matters for a resource that is active more than once.
     pub fn is_frozen_by_maintenance(&self, resource: ResourceIdx) -> bool {
         let resource_info = &self.resources[resource];
         self.quirks.has(Quirk::MultipleActiveAsWhole)

@@ -12,7 +12,7 @@ mod claims;
 
 use crate::index::{CloneIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::{Quirk, Quirks};
-use crate::place::nodes::{NodeInfo, is_failure_remembered};
+use crate::place::nodes::{NodeInfo, is_failure_unexpired};
 use hafen_model::{
     Bundle, CloneSpec, FileSet, InstanceId, Location, NodeId, QuorumLoss, Reason, Requires, Resource, ResourceId,
     Score, Spec,
@@ -21,7 +21,7 @@ use hafen_state::{Assignment, Claim, ClaimKey, OpRecord, Override, Phase, Probe,
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-/// The input of one plan, indexed.
+/// The spec and the state for one plan, with tables that refer to nodes and resources by index.
 pub struct PlanContext<'a> {
     pub spec: &'a Spec,
     pub state: &'a State,
@@ -36,7 +36,7 @@ pub struct PlanContext<'a> {
     pub unit_of_resource: IndexVec<ResourceIdx, UnitIdx>,
     /// Claims on resources that are not in the spec.
     pub orphan_claims: Vec<LiveClaim<'a>>,
-    /// In which respects this plan follows Pacemaker's rules.
+    /// The Pacemaker behaviours that this plan imitates instead of following hafen's own rules.
     pub quirks: Quirks,
     /// At least one resource uses some of its node's capacity.
     pub uses_capacity: bool,
@@ -54,7 +54,7 @@ pub struct ResourceInfo<'a> {
     pub clone: Option<CloneIdx>,
     /// Why the resource must not run at all; None: it may run.
     pub stop_reason: Option<Reason>,
-    /// False: the planner leaves the resource alone.
+    /// Whether the planner may start, stop or move the resource. False if it is unmanaged or in maintenance.
     pub is_managed: bool,
     /// hafen can probe and start this resource, not only plan it.
     pub is_runnable: bool,
@@ -62,29 +62,32 @@ pub struct ResourceInfo<'a> {
     pub container: Option<ResourceIdx>,
     /// The resources that run inside this one.
     pub contained_resources: Vec<ResourceIdx>,
-    /// Copies that must restart because something inside them failed.
+    /// The numbers of this container's instances that must restart because something inside them failed. An uncloned
+    /// container has the number None.
     pub instances_to_restart: Vec<Option<u32>>,
-    /// May not run on remote nodes: connections, containers of guests, fence devices.
+    /// Whether the resource may not run on Pacemaker remote nodes. True for remote connections, containers of guest
+    /// nodes, and fence devices.
     pub needs_cluster_node: bool,
-    /// It is the connection to a remote node.
+    /// Whether this resource is the connection to a Pacemaker remote node.
     pub is_connection: bool,
-    /// Sorted by instance and node.
+    /// The claims on this resource, sorted by instance and node.
     pub claims: Vec<LiveClaim<'a>>,
-    /// Nodes, in order, that have not reported yet whether the resource runs there. It starts nowhere before they have.
-    /// A claim counts as a report.
+    /// The nodes that have not reported yet whether the resource runs there, in order of name. The resource starts
+    /// nowhere until all of them have reported. A claim counts as a report.
     pub unprobed_nodes: Vec<NodeIdx>,
     /// Probe results from nodes that lack the resource's agent, in order of node.
     pub missing_agent_probes: Vec<(NodeIdx, &'a Probe)>,
     /// The nodes where the manifests alone let the resource run. Computed only when needed, which is rare.
     pub eligible_nodes: OnceCell<Vec<NodeIdx>>,
     pub file_set: Option<&'a FileSet>,
-    /// [`State::next_node_for_files`], computed when needed.
+    /// The node that is next to apply changed configuration files of this resource. Caches
+    /// [`State::next_node_for_files`].
     pub file_update_node: OnceCell<Option<NodeId>>,
     /// The records of past operations, each with its node.
     pub history: Vec<(NodeIdx, &'a OpRecord)>,
     /// Location constraints with their names. Those of a group or clone belong to its first member.
     pub locations: Vec<(&'a str, &'a Location)>,
-    /// The moves and bans of operators that are in force.
+    /// The active move and ban overrides for this resource.
     pub overrides: Vec<&'a Override>,
 }
 
@@ -108,14 +111,15 @@ impl<'a> ResourceInfo<'a> {
 }
 
 impl CloneInfo<'_> {
-    /// Whether a copy may have this number. Anonymous copies keep any number, even after `max` was lowered.
+    /// Whether a replica may have this number. Anonymous replicas keep any number, even after `max` was lowered.
     pub fn allows_number(&self, number: u32) -> bool {
         !self.spec.globally_unique || (number as usize) < self.max_instances
     }
 }
 
 impl LiveClaim<'_> {
-    /// Whether the claim is about to end (failed or stopping). It then does not count as a running copy.
+    /// Whether the claim is about to end, because its instance has failed or is stopping. Such an instance does not
+    /// count as running.
     pub fn is_ending(&self) -> bool {
         self.claim.failure.is_some() || self.claim.phase == Phase::Stopping
     }
@@ -125,11 +129,12 @@ impl LiveClaim<'_> {
 pub struct CloneInfo<'a> {
     pub id: &'a ResourceId,
     pub spec: &'a CloneSpec,
-    /// The copied resource, or the members of the copied group, in order.
+    /// The cloned resource, or the members of the cloned group, in order.
     pub members: Vec<ResourceIdx>,
     pub max_instances: usize,
     pub max_per_node: usize,
-    /// The clone may not be promoted, because a ticket that this requires is not held.
+    /// Whether promotion is forbidden because this site does not hold a Pacemaker ticket that the promoted role
+    /// requires.
     pub lacks_ticket: bool,
     /// Set if the clone represents a bundle: the bundle's name and definition.
     pub bundle: Option<(&'a ResourceId, &'a Bundle)>,
@@ -139,7 +144,7 @@ pub struct CloneInfo<'a> {
     pub inner_resource: Option<ResourceIdx>,
 }
 
-/// What is placed as one.
+/// What the planner places as a whole: one uncloned resource, or a clone with all its replicas.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlacementUnit {
     Primitive(ResourceIdx),
@@ -156,7 +161,7 @@ impl<'a> PlanContext<'a> {
     }
 
     /// Whether the lost quorum forbids to start or promote instances of this resource.
-    pub fn is_frozen(&self, resource: ResourceIdx) -> bool {
+    pub fn is_frozen_by_quorum_loss(&self, resource: ResourceIdx) -> bool {
         let spec = self.resources[resource].spec;
         let policy_freezes = match spec.quorum_loss {
             QuorumLoss::Freeze => true,
@@ -167,12 +172,13 @@ impl<'a> PlanContext<'a> {
         self.state.without_quorum && policy_freezes && spec.requires != Requires::Nothing
     }
 
-    /// The primitives behind the name of a resource, group or clone, in order. Empty for an unknown name.
+    /// The primitives that a name stands for, in order: the resource itself, or the members of the group or clone.
+    /// Empty for an unknown name.
     pub fn members(&self, name: &ResourceId) -> Vec<ResourceIdx> {
         self.iter_members(name).collect()
     }
 
-    /// The first of the [`members`](Self::members) behind a name.
+    /// The first of the primitives that a resource, group or clone name stands for.
     pub fn first_member_of(&self, name: &ResourceId) -> Option<ResourceIdx> {
         self.iter_members(name).next()
     }
@@ -190,7 +196,7 @@ impl<'a> PlanContext<'a> {
         names.iter().filter_map(|member| self.resource_indexes.get(member).copied())
     }
 
-    /// The resource that represents a unit: its first member.
+    /// The resource that represents a placement unit: its first member.
     pub fn first_member_of_unit(&self, unit: UnitIdx) -> Option<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => Some(resource),
@@ -198,7 +204,7 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// The position of a resource among the members of its unit.
+    /// The position of a resource among the members of its placement unit.
     pub fn position_in_unit(&self, resource: ResourceIdx) -> usize {
         let Some(clone) = self.resources[resource].clone else { return 0 };
         self.clones[clone].members.iter().position(|member| *member == resource).unwrap_or(0)
@@ -209,7 +215,7 @@ impl<'a> PlanContext<'a> {
         NodeScores::filled(Score::ZERO, self.nodes.len())
     }
 
-    /// The primitives of a unit, in order.
+    /// The primitives of a placement unit, in order.
     pub fn members_of_unit(&self, unit: UnitIdx) -> Vec<ResourceIdx> {
         match self.units[unit] {
             PlacementUnit::Primitive(resource) => vec![resource],
@@ -217,9 +223,9 @@ impl<'a> PlanContext<'a> {
         }
     }
 
-    /// The position of a unit among units of the same priority: the position of its document, or of its group's or
-    /// clone's document.
-    pub fn document_rank(&self, unit: UnitIdx) -> (u32, usize) {
+    /// A sort key for placement units of equal priority: the position of the unit's document in the manifests. A group
+    /// member uses the group's document, and then its position in the group.
+    pub fn manifest_position(&self, unit: UnitIdx) -> (u32, usize) {
         match self.units[unit] {
             PlacementUnit::Clone(clone) => (self.clones[clone].spec.rank, 0),
             PlacementUnit::Primitive(resource) => {
@@ -271,17 +277,17 @@ impl<'a> PlanContext<'a> {
         (self.state.now_ms / 1000) as i64
     }
 
-    /// Whether the failure in a record has not expired yet.
-    pub fn is_failure_remembered(&self, resource: ResourceIdx, record: &OpRecord) -> bool {
-        is_failure_remembered(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
+    /// Whether the last failure in `record` still counts, because the resource's failure timeout has not passed.
+    pub fn is_failure_unexpired(&self, resource: ResourceIdx, record: &OpRecord) -> bool {
+        is_failure_unexpired(self.spec, self.state, self.resources[resource].id, record.last_failure_ms)
     }
 
-    /// The name of one copy of a resource. The only instance of a resource that is not cloned has no number.
+    /// The name of one replica of a resource. The only instance of a resource that is not cloned has no number.
     pub fn instance_id(&self, resource: ResourceIdx, number: Option<u32>) -> InstanceId {
         InstanceId { resource: self.resources[resource].id.clone(), number }
     }
 
-    /// The instance that stands for a whole resource, for example in a probe. For a clone it is copy 0.
+    /// The instance that stands for a whole resource, for example in a probe. For a clone it is replica 0.
     pub fn representative_instance(&self, resource: ResourceIdx) -> InstanceId {
         self.instance_id(resource, self.resources[resource].clone.map(|_| 0))
     }

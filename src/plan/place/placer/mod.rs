@@ -1,15 +1,15 @@
-//! Chooses a node for every unit.
+//! Chooses a node for every placement unit.
 //!
 //! Input: the [`PlanContext`]. Output: for every unit its [`PlacedInstance`]s: node, role and reason.
 //!
 //! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with.
-//! Equal ones follow the order of their documents, then their names. A unit's own scores are combined with those of its
-//! `primaries`, the `preferences` of its dependants, and capacity.
+//! Equal ones follow the order of their documents, then their names. A unit's own scores are combined with its
+//! colocations (modules `primaries` and `preferences`) and with capacity.
 //!
 //! Choice of node: highest score, fewest instances, current node, name. A running instance stays where it is if no
 //! other node has a higher score and its own score is positive.
 //!
-//! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per copy (see
+//! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per replica (see
 //! `explain`).
 
 pub mod preferences;
@@ -29,17 +29,20 @@ use hafen_model::{MultipleActive, Placement, Reason, ResourceId, Role, Score};
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
-/// One copy of a unit: an instance of each of its members.
+/// The placement of one uncloned resource, or of one replica of a clone. A replica of a cloned group includes an
+/// instance of each member.
 #[derive(Debug, Clone)]
 pub struct PlacedInstance {
-    /// None: the unit is not a clone.
+    /// The replica number. None: the resource is not cloned.
     pub number: Option<u32>,
     pub node: Option<NodeIdx>,
-    /// How many of the unit's members run there, counted from the first.
-    pub running_members: usize,
+    /// How many members of a cloned group run on `node`, counted from the first member. For a single resource that
+    /// runs, it is 1.
+    pub running_member_count: usize,
     pub is_promoted: bool,
     pub reason: Reason,
-    /// The copy stays as it is: it is unmanaged, blocked, or on a node that cannot be proven off.
+    /// Whether the instance must stay as it is, because it is unmanaged, blocked, or on a node that cannot be proven
+    /// off.
     pub is_pinned: bool,
     /// The cluster node that holds the connection into the container, if the container itself runs on a remote node.
     pub connection_node: Option<NodeIdx>,
@@ -50,7 +53,7 @@ impl PlacedInstance {
         Self {
             number,
             node: None,
-            running_members: 0,
+            running_member_count: 0,
             is_promoted: false,
             reason,
             is_pinned: false,
@@ -58,17 +61,17 @@ impl PlacedInstance {
         }
     }
 
-    /// An unpromoted copy of which only the first member runs.
+    /// An unpromoted instance on `node`. Of a cloned group, only the first member runs.
     pub fn on_node(number: Option<u32>, node: NodeIdx, reason: Reason) -> Self {
-        Self { node: Some(node), running_members: 1, ..Self::unplaced(number, reason) }
+        Self { node: Some(node), running_member_count: 1, ..Self::unplaced(number, reason) }
     }
 
-    /// The instance of a primitive that stays as it is.
+    /// An instance of an uncloned resource that must stay as it is.
     pub fn pinned(node: Option<NodeIdx>, reason: Reason) -> Self {
-        Self { node, running_members: 1, is_pinned: true, ..Self::unplaced(None, reason) }
+        Self { node, running_member_count: 1, is_pinned: true, ..Self::unplaced(None, reason) }
     }
 
-    /// A copy that stays on the node of this claim, in the claim's role.
+    /// A replica that stays on the node of this claim, in the claim's role.
     pub fn pinned_to_claim(live_claim: &LiveClaim<'_>, reason: Reason) -> Self {
         Self {
             number: live_claim.key.instance.number,
@@ -78,37 +81,42 @@ impl PlacedInstance {
     }
 }
 
-/// One placement in progress.
+/// The working state of the placement algorithm: the scores, the colocations, and the nodes chosen so far.
 pub struct Placer<'w, 'a> {
     pub ctx: &'w PlanContext<'a>,
     pub base_scores: IndexVec<ResourceIdx, BaseScores>,
     pub colocations: IndexVec<ColocationIdx, ColocationEdge<'a>>,
-    /// The colocations in which a unit is the dependant, in the order in which they apply.
+    /// For each placement unit: the colocations that place it relative to another unit, in the order in which they
+    /// apply.
     pub primary_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
-    /// The colocations in which a unit is the primary, in the order in which they apply.
+    /// For each placement unit: the colocations that place another unit relative to it, in the order in which they
+    /// apply.
     pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
-    /// How many of a unit's `primary_edges`, from the first, no longer wait for another unit to be placed.
+    /// For each placement unit: how many of its leading `primary_edges` are resolved. A colocation is resolved when it
+    /// no longer waits for its primary to be placed.
     resolved_edge_count: IndexVec<UnitIdx, usize>,
-    /// None: the unit is not placed yet.
+    /// The instances of each placement unit, with their nodes. None: the unit is not placed yet.
     pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,
-    /// The nodes of a clone's copies, in the order in which they were chosen.
+    /// The nodes of a clone's replicas, in the order in which they were chosen.
     pub clone_node_order: IndexVec<UnitIdx, Vec<NodeIdx>>,
-    /// The scores with which a unit was placed. Empty: it was not placed by its scores.
+    /// The node scores that decided where each unit was placed. Empty if the unit was not placed by scores.
     pub final_scores: IndexVec<UnitIdx, NodeScores>,
     /// How many instances each node has got so far.
     pub instance_counts: IndexVec<NodeIdx, u32>,
     pub used_capacity: IndexVec<NodeIdx, CapacityAmounts<'a>>,
     pub reservations: Reservations<'a>,
-    /// The units with an instance that has no node, and the nodes that would take it if they had room.
-    pub lacking_capacity: BTreeMap<UnitIdx, Vec<NodeIdx>>,
-    /// The emptiest node, if no node has room for a unit together with everything that must run with it.
+    /// The placement units with an instance that fits on no node. Each has the list of nodes that would take the
+    /// instance if they had room.
+    pub capacity_shortages: BTreeMap<UnitIdx, Vec<NodeIdx>>,
+    /// The node with the most free capacity, which breaks ties for the placement unit being placed. Set only if no node
+    /// has room for that unit together with everything that must run with it.
     pub emptiest_node: Option<NodeIdx>,
-    /// Set only for `explain`.
+    /// The record of how one placement unit's scores came about. Set only when `explain` runs the placer.
     pub trace: Option<ScoreTrace<'a>>,
 }
 
 impl<'w, 'a> Placer<'w, 'a> {
-    /// A placer that has placed nothing yet. `traced_unit` is the unit that `explain` asks about.
+    /// A placer that has placed nothing yet. `traced_unit` is the placement unit that `explain` asks about.
     pub fn new(ctx: &'w PlanContext<'a>, traced_unit: Option<UnitIdx>) -> Self {
         let unit_count = ctx.units.len();
         let colocations = ctx.colocation_edges();
@@ -138,27 +146,28 @@ impl<'w, 'a> Placer<'w, 'a> {
             instance_counts: IndexVec::filled(0, ctx.nodes.len()),
             used_capacity: IndexVec::filled(BTreeMap::new(), ctx.nodes.len()),
             reservations: Reservations::default(),
-            lacking_capacity: BTreeMap::new(),
+            capacity_shortages: BTreeMap::new(),
             emptiest_node: None,
             trace: traced_unit.map(ScoreTrace::new),
         }
     }
 
-    /// Places every unit. Connections come first, because a remote node is usable only if its connection runs.
+    /// Places every placement unit. Connections come first, because a remote node is usable only if its connection
+    /// runs.
     pub fn place_all(&mut self) {
         self.place_connections();
         self.place_units(self.ctx.units.indexes().collect());
     }
 
-    /// Places only the connections to remote nodes, and the units that these are colocated with.
+    /// Places only the connections to remote nodes, and the placement units that these are colocated with.
     pub fn place_connections(&mut self) {
         let connections = self.ctx.nodes.iter().filter_map(|node_info| node_info.remote_access?.connection);
         self.place_units(connections.map(|resource| self.ctx.unit_of_resource[resource]).collect());
     }
 
-    /// Places these units, each after the units that it is colocated with.
+    /// Places these placement units, each after the units that it is colocated with.
     ///
-    /// Uses a stack of its own, so that a long chain of colocations cannot overflow the call stack.
+    /// Uses an explicit stack instead of recursion, so that a long chain of colocations cannot overflow the call stack.
     fn place_units(&mut self, mut units: Vec<UnitIdx>) {
         let ctx = self.ctx;
         units.retain(|unit| self.placements[*unit].is_none());
@@ -170,7 +179,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             (
                 Reverse(first_member.map(|first_member| ctx.priority(first_member))),
                 self.capacity_sort_key(*unit),
-                ctx.document_rank(*unit),
+                ctx.manifest_position(*unit),
                 first_member,
             )
         });
@@ -203,8 +212,8 @@ impl<'w, 'a> Placer<'w, 'a> {
         self.choose_roles(unit);
     }
 
-    /// Finds a unit that must be placed before this one: a unit that it is colocated with, or another member of that
-    /// unit's group.
+    /// Finds a placement unit that must be placed before this one: a unit that it is colocated with, or another member
+    /// of that unit's group.
     fn next_prerequisite(&mut self, unit: UnitIdx, visited: &IndexVec<UnitIdx, bool>) -> Option<UnitIdx> {
         let ctx = self.ctx;
         let own_group = ctx.first_member_of_unit(unit).and_then(|first_member| ctx.resources[first_member].group);
@@ -218,7 +227,9 @@ impl<'w, 'a> Placer<'w, 'a> {
         None
     }
 
-    /// The primary itself or, if it belongs to another group than its dependant, the first such member of that group.
+    /// The placement unit to place before a unit that is colocated with `primary`. Usually that is `primary` itself. If
+    /// `primary` is in a group other than `dependant_group`, it is the first unvisited member of that group. None:
+    /// nothing must be placed first.
     fn first_unvisited_unit(
         &self,
         primary: UnitIdx,
@@ -232,7 +243,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         {
             let members: Vec<UnitIdx> =
                 ctx.members(group).into_iter().map(|member| ctx.unit_of_resource[member]).collect();
-            // While a group is being placed, nothing waits for it. Otherwise its last member would be placed first.
+            // Do not wait for a group whose placement is in progress. Otherwise its last member would be placed first.
             if members.iter().any(|member| visited[*member] && self.placements[*member].is_none()) {
                 return None;
             }
@@ -247,7 +258,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             None => self.place_by_scores(unit, resource),
         };
         if let Some(node) = instance.node {
-            self.account_instance(resource, node);
+            self.add_to_node_load(resource, node);
         }
         instance
     }
@@ -262,7 +273,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
         let own_scores =
             self.scores_without_waived_bans(resource).unwrap_or_else(|| self.base_scores[resource].scores.clone());
-        let (own_scores, current_node) = self.stick_to_current_node(unit, resource, own_scores);
+        let (own_scores, current_node) = self.move_stickiness_to_current_node(unit, resource, own_scores);
         let mut scores = self.combined_scores(unit, own_scores);
         let mut chosen_node = self.choose_node(&scores, current_node);
         if chosen_node.is_none()
@@ -279,7 +290,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             .unwrap_or_else(|| PlacedInstance::unplaced(None, self.unplaced_reason(unit, resource)))
     }
 
-    /// Adds the effects of colocations, and then of capacity, to a unit's own scores.
+    /// Adds the effects of colocations, and then of capacity, to a placement unit's own scores.
     pub fn combined_scores(&mut self, unit: UnitIdx, own_scores: NodeScores) -> NodeScores {
         let mut scores = own_scores;
         for pass in self.colocation_passes(unit) {
@@ -287,7 +298,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             scores = self.add_dependant_scores(unit, scores, pass.dependants);
         }
         self.emptiest_node = None;
-        // A clone checks the capacity for each copy later, in `choose_node_for_instance`.
+        // A clone checks the capacity for each replica later, in `choose_node_for_instance`.
         if self.ctx.uses_capacity && matches!(self.ctx.units[unit], PlacementUnit::Primitive(_)) {
             let CapacityBans { deltas, emptiest_node } = self.capacity_bans(unit, &scores);
             self.trace_deltas(unit, &deltas, &ScoreSource::Capacity);
@@ -296,7 +307,7 @@ impl<'w, 'a> Placer<'w, 'a> {
             scores = scores_with_bans;
             self.emptiest_node = emptiest_node;
         }
-        scores = self.protect_dependants(unit, scores);
+        scores = self.ban_nodes_that_need_eviction(unit, scores);
         #[cfg(test)]
         if let Some(trace) = self.trace_of(unit) {
             trace.final_scores = scores.clone();
@@ -358,13 +369,14 @@ impl<'w, 'a> Placer<'w, 'a> {
     }
 
     /// Adds an instance to the load and the used capacity of its node.
-    pub fn account_instance(&mut self, resource: ResourceIdx, node: NodeIdx) {
+    pub fn add_to_node_load(&mut self, resource: ResourceIdx, node: NodeIdx) {
         self.instance_counts[node] += 1;
         add_amounts(&mut self.used_capacity[node], self.ctx.utilization(resource));
     }
 
-    /// Whether positive colocations count for a unit. For Pacemaker they do not if a clone has a copy for each node.
-    fn has_node_choice(&self, unit: UnitIdx) -> bool {
+    /// Whether colocations with a positive score affect a placement unit. Pacemaker ignores them for a clone that has a
+    /// replica for every node.
+    fn uses_positive_colocations(&self, unit: UnitIdx) -> bool {
         match self.ctx.units[unit] {
             PlacementUnit::Clone(clone) => {
                 !self.ctx.quirks.has(Quirk::PerInstanceScores) || self.has_spare_nodes(clone)
@@ -373,7 +385,7 @@ impl<'w, 'a> Placer<'w, 'a> {
         }
     }
 
-    /// Whether a clone has fewer copies than there are nodes.
+    /// Whether a clone has fewer replicas than there are nodes.
     pub fn has_spare_nodes(&self, clone: CloneIdx) -> bool {
         self.ctx.clones[clone].max_instances
             < self.ctx.nodes.iter().filter(|node_info| node_info.is_available()).count()

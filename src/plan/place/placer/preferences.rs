@@ -1,7 +1,9 @@
-//! What dependants add to the scores of their primary, before it is placed.
+//! How the location preferences of colocated resources (the dependants) affect the resource that they follow (the
+//! primary).
 //!
-//! Each dependant adds its own scores, scaled by the colocation, unless that would leave no node (Pacemaker Explained,
-//! "Colocation"). The dependants of a dependant count too, scaled by both colocations.
+//! Before the primary is placed, each dependant adds its own scores, scaled by the colocation's score. An addition that
+//! would ban every node is skipped (Pacemaker Explained, "Colocation"). The dependants of a dependant count too, scaled
+//! by both colocations.
 
 use crate::index::{NodeIdx, NodeScores, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -14,65 +16,66 @@ use crate::place::score::{ScoreSource, score_delta};
 use hafen_model::{Role, Score};
 use std::borrow::Cow;
 
-/// How far preferences travel along a chain of colocations. In a longer chain every unit is still placed, but the
-/// preferences of more distant units do not count. Bounds the recursion.
+/// How far preferences travel along a chain of colocations. In a longer chain every placement unit is still placed, but
+/// the preferences of more distant units do not count. Bounds the recursion.
 const MAX_INFLUENCE_DEPTH: usize = 128;
 
-/// How many indirect dependants may add their preferences to one unit's scores. Direct dependants always may. Without a
-/// limit, a long chain with many dependants would cost the square of its length, and a mesh far more.
+/// How many indirectly colocated resources may add their preferences to one placement unit's scores. Directly colocated
+/// ones always may. Without this limit, planning would take quadratic time for a long chain of colocations, and far
+/// more for a mesh.
 const MAX_INDIRECT_DEPENDANTS: usize = 1_000;
 
-/// What the preferences of dependants are used for.
+/// What the location preferences of colocated resources are used for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum PreferenceUse {
-    /// They only sort nodes that are chosen already, so all of them count.
+    /// The preferences only rank nodes that are already allowed, so all of them count.
     Ranking,
-    /// They decide whether the primary has a node, so one that would leave no node is skipped.
+    /// The preferences can ban nodes, so a preference that would ban every node is skipped.
     Placement,
 }
 
-/// Limits a walk along colocations: the units on the current path, and how many more distant units may still add
-/// scores.
+/// The state of a depth-first walk along colocations. It detects cycles, and limits the depth and the number of visited
+/// placement units.
 pub struct ColocationWalk {
     path: Vec<UnitIdx>,
-    indirect_budget: usize,
+    indirect_visits_left: usize,
 }
 
 impl ColocationWalk {
     pub fn new(unit: UnitIdx) -> Self {
-        Self { path: vec![unit], indirect_budget: MAX_INDIRECT_DEPENDANTS }
+        Self { path: vec![unit], indirect_visits_left: MAX_INDIRECT_DEPENDANTS }
     }
 
-    /// Adds a unit to the path. Returns false if that would close a cycle or exceed a limit.
+    /// Adds a placement unit to the path. Returns false if that would close a cycle or exceed a limit.
     pub fn try_enter(&mut self, unit: UnitIdx) -> bool {
         let is_indirect = self.path.len() > 1;
         if self.path.contains(&unit)
             || self.path.len() > MAX_INFLUENCE_DEPTH
-            || (is_indirect && self.indirect_budget == 0)
+            || (is_indirect && self.indirect_visits_left == 0)
         {
             return false;
         }
-        self.indirect_budget -= usize::from(is_indirect);
+        self.indirect_visits_left -= usize::from(is_indirect);
         self.path.push(unit);
         true
     }
 
-    /// Removes the last unit from the path.
+    /// Removes the last placement unit from the path.
     pub fn leave(&mut self) {
         self.path.pop();
     }
 }
 
 impl Placer<'_, '_> {
-    /// Adds the preferences of a unit's dependants.
+    /// Adds to `scores` the location preferences of the resources that are colocated with `unit`.
     pub(super) fn add_dependant_scores(
         &mut self,
         unit: UnitIdx,
         mut scores: NodeScores,
         filter: ColocationFilter,
     ) -> NodeScores {
-        // Only mandatory constraints decide which nodes may have a copy of a clone.
-        let usage = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
+        // Only mandatory constraints decide which nodes may have a replica of a clone.
+        let preference_use = if matches!(self.ctx.units[unit], PlacementUnit::Clone(_))
             && !self.ctx.quirks.has(Quirk::PerInstanceScores)
         {
             PreferenceUse::Ranking
@@ -83,13 +86,13 @@ impl Placer<'_, '_> {
         for edge in self.dependant_edges[unit].clone() {
             let colocation = self.colocations[edge];
             if !filter.matches(&colocation)
-                || !self.passes_preferences(&colocation)
-                || (colocation.score > Score::ZERO && !self.has_node_choice(unit))
+                || !self.counts_dependant_preferences(&colocation)
+                || (colocation.score > Score::ZERO && !self.uses_positive_colocations(unit))
             {
                 continue;
             }
             let traced_scores = if self.is_traced(unit) { Some(scores.clone()) } else { None };
-            self.add_preferences(usage, &colocation, colocation.factor(), &mut scores, &mut walk);
+            self.add_preferences(preference_use, &colocation, colocation.factor(), &mut scores, &mut walk);
             if let Some(before) = traced_scores {
                 let deltas = before.iter().zip(&scores).map(|(before, after)| score_delta(*before, *after)).collect();
                 self.trace_deltas(unit, &deltas, &ScoreSource::Dependant(colocation.name));
@@ -98,11 +101,11 @@ impl Placer<'_, '_> {
         scores
     }
 
-    /// Adds the scores of one dependant, scaled by `factor`. Then adds those of the dependant's own dependants, scaled
-    /// by their colocations too.
+    /// Adds the scores of the colocation's dependant to `scores`, scaled by `factor`. Then recurses into the resources
+    /// that are colocated with the dependant, and scales their scores by their colocations too.
     pub fn add_preferences(
         &self,
-        usage: PreferenceUse,
+        preference_use: PreferenceUse,
         colocation: &ColocationEdge<'_>,
         factor: f64,
         scores: &mut NodeScores,
@@ -112,20 +115,27 @@ impl Placer<'_, '_> {
         if !colocation.has_influence || is_placed || !walk.try_enter(colocation.dependant) {
             return;
         }
-        let has_quirk = self.ctx.quirks.has(Quirk::DependantPreferences);
+        let uses_pacemaker_rules = self.ctx.quirks.has(Quirk::DependantPreferences);
         let next_scores = self.with_dependant_scores(colocation, factor, scores);
         // Skip a preference that would make the score of every node negative.
-        if usage == PreferenceUse::Ranking
+        if preference_use == PreferenceUse::Ranking
             || self.has_non_negative_node(&next_scores)
-            || (!has_quirk && !self.has_non_negative_node(scores))
+            || (!uses_pacemaker_rules && !self.has_non_negative_node(scores))
         {
             *scores = next_scores;
             for &edge in &self.dependant_edges[colocation.dependant] {
                 let next_colocation = &self.colocations[edge];
-                if self.passes_preferences(next_colocation) {
-                    // Of the colocations on the way, Pacemaker keeps only whether they attract.
-                    let inherited = if has_quirk && next_colocation.name.is_some() { factor.signum() } else { factor };
-                    self.add_preferences(usage, next_colocation, inherited * next_colocation.factor(), scores, walk);
+                if self.counts_dependant_preferences(next_colocation) {
+                    // Along a chain of colocations, Pacemaker passes on only the sign of the factor, not its size.
+                    let inherited_factor =
+                        if uses_pacemaker_rules && next_colocation.name.is_some() { factor.signum() } else { factor };
+                    self.add_preferences(
+                        preference_use,
+                        next_colocation,
+                        inherited_factor * next_colocation.factor(),
+                        scores,
+                        walk,
+                    );
                 }
             }
         }
@@ -134,14 +144,15 @@ impl Placer<'_, '_> {
 
     /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
     /// dependant's promoted role, except with Pacemaker's scoring.
-    pub fn passes_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
+    pub fn counts_dependant_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
         self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
     }
 
     /// `scores` plus the scaled scores of the colocation's dependant.
     fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
         let dependant_scores = self.dependant_base_scores(colocation.dependant);
-        // If a dependant that avoids its primary has only one node, its bans push the primary to the other nodes.
+        // With a negative colocation, the dependant may have only one allowed node. Then its bans, inverted by the
+        // negative factor, push the primary to the other nodes.
         let counts_bans = factor < 0.0
             && matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_))
             && self.count_unbanned_nodes(&dependant_scores) == 1;
@@ -169,16 +180,18 @@ impl Placer<'_, '_> {
         scores.iter().zip(&self.ctx.nodes).any(|(score, node_info)| *score >= Score::ZERO && node_info.is_available())
     }
 
-    /// The score of one unit as it counts for a unit that it is colocated with.
+    /// Scales a resource's node score by a colocation's `factor`, so that it can be added to the scores of the
+    /// colocated resource.
     pub fn scale_preference(&self, score: Score, factor: f64) -> Score {
-        // If the two avoid each other, a node that one dislikes does not become more attractive for the other.
+        // With a negative colocation, a node that one resource dislikes does not become more attractive for the other
+        // resource.
         if factor < 0.0 && score < Score::ZERO {
             return Score::ZERO;
         }
         self.multiply_score(score, factor)
     }
 
-    /// Rounds away from zero, so that even the smallest preference counts.
+    /// Multiplies a score by `factor`. Rounds away from zero, so that even the smallest preference counts.
     fn multiply_score(&self, score: Score, factor: f64) -> Score {
         if factor == 1.0 {
             return score;
@@ -191,7 +204,8 @@ impl Placer<'_, '_> {
         Score::new(rounded as i64)
     }
 
-    /// A dependant's score for a node. If the colocation names a label, the best score of the nodes with its value.
+    /// The entry of `scores` for `node`. If the colocation compares nodes by a label, it is the best score among the
+    /// nodes with the same label value.
     pub fn score_by_label(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores, node: NodeIdx) -> Score {
         let Some(label) = colocation.node_label else { return scores[node] };
         let label_value = self.ctx.label(node, label);
@@ -199,8 +213,8 @@ impl Placer<'_, '_> {
         same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
     }
 
-    /// The scores of a dependant as they count for its primary. For Pacemaker, they include the effect of the
-    /// dependant's other primaries that are placed already.
+    /// The node scores that a colocation's dependant passes on to its primary. With Pacemaker's scoring, they include
+    /// the dependant's colocations with resources that are already placed.
     fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
         let resolved_count = self.resolved_edge_count[unit];
@@ -211,7 +225,8 @@ impl Placer<'_, '_> {
         Cow::Owned(self.apply_colocations(edges, own_scores.into_owned(), ColocationFilter::All, &mut |_, _| {}))
     }
 
-    /// A unit's own scores. A stopped resource has no preferences: its scores are zero, except for Pacemaker.
+    /// A placement unit's node scores without colocations. A resource that must be stopped has all scores zero, except
+    /// with Pacemaker's scoring.
     pub fn unit_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         match self.ctx.units[unit] {
             PlacementUnit::Primitive(resource)

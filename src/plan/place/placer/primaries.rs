@@ -11,20 +11,21 @@ use crate::place::placer::Placer;
 use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::{Role, Score};
 
-/// One pass over the colocations of a unit: first those with its primaries, then those with its dependants.
+/// One pass over the colocations of a placement unit. It first applies the colocations in which the unit is the
+/// dependant (`primaries`), then those in which it is the primary (`dependants`).
 pub struct ColocationPass {
     pub primaries: ColocationFilter,
     pub dependants: ColocationFilter,
 }
 
-/// Which colocations count.
+/// Selects the colocations that one pass applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ColocationFilter {
     Mandatory,
     Advisory,
-    /// Those within groups and containers.
+    /// The colocations that groups and containers imply.
     Implied,
-    /// Those of the spec.
+    /// The colocations that are written in the manifests.
     Explicit,
     All,
 }
@@ -42,7 +43,7 @@ impl ColocationFilter {
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// The order in which the colocations of a unit apply: mandatory ones before advisory ones.
+    /// The order in which the colocations of a placement unit apply: mandatory ones before advisory ones.
     pub(super) fn colocation_passes(&self, unit: UnitIdx) -> &'static [ColocationPass] {
         if self.ctx.quirks.has(Quirk::ColocationsByName) {
             return colocation_passes_by_kind(self.ctx, unit);
@@ -53,7 +54,7 @@ impl<'a> Placer<'_, 'a> {
         ]
     }
 
-    /// Adds the effect of the primaries of a unit (the units that it is colocated with), as far as they are placed.
+    /// Adds to `scores` the effect of the units that `unit` is colocated with, if they are placed already.
     pub fn add_primary_scores(&mut self, unit: UnitIdx, scores: NodeScores, filter: ColocationFilter) -> NodeScores {
         let mut traced_deltas = Vec::new();
         let is_traced = self.is_traced(unit);
@@ -94,7 +95,7 @@ impl<'a> Placer<'_, 'a> {
         scores
     }
 
-    /// Whether a colocation counts for the node of its dependant in this pass.
+    /// Whether a colocation passes `filter` and influences on which node its dependant is placed.
     fn affects_dependant(&self, colocation: &ColocationEdge<'_>, filter: ColocationFilter) -> bool {
         if !filter.matches(colocation) || self.placements[colocation.primary].is_none() {
             return false;
@@ -104,10 +105,13 @@ impl<'a> Placer<'_, 'a> {
                 && filter == ColocationFilter::All
                 && promotion_colocation_affects_placement(self.ctx, colocation);
         }
-        colocation.score < Score::ZERO || colocation.score.is_infinite() || self.has_node_choice(colocation.dependant)
+        colocation.score < Score::ZERO
+            || colocation.score.is_infinite()
+            || self.uses_positive_colocations(colocation.dependant)
     }
 
-    /// What a placed primary adds to its dependant's scores, in shares that are applied one after another.
+    /// What a colocation adds to the node scores of its dependant, once the primary is placed. The result has several
+    /// entries, applied in order, if each replica of the primary counts separately.
     fn primary_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
         if self.ctx.quirks.has(Quirk::PerInstanceScores)
             && let Some(deltas) = self.per_instance_deltas(colocation, scores)
@@ -117,11 +121,11 @@ impl<'a> Placer<'_, 'a> {
         vec![self.colocation_deltas(colocation)]
     }
 
-    /// What a placed primary adds to its dependant's score, per node.
+    /// What a colocation adds to each node score of its dependant, once the primary is placed.
     fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
         let satisfying_nodes = self.nodes_satisfying(colocation);
-        let if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
-        let if_unsatisfied = if colocation.score.is_infinite() {
+        let delta_if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
+        let delta_if_unsatisfied = if colocation.score.is_infinite() {
             Score::NEVER
         } else if colocation.score > Score::ZERO && !satisfying_nodes.contains(&true) {
             -colocation.score
@@ -130,7 +134,7 @@ impl<'a> Placer<'_, 'a> {
         };
         satisfying_nodes
             .into_iter()
-            .map(|is_satisfied| if is_satisfied { if_satisfied } else { if_unsatisfied })
+            .map(|is_satisfied| if is_satisfied { delta_if_satisfied } else { delta_if_unsatisfied })
             .collect()
     }
 
@@ -149,11 +153,13 @@ impl<'a> Placer<'_, 'a> {
         primary_nodes.indexes().map(|node| label_values.contains(&self.ctx.label(node, label))).collect()
     }
 
-    /// Nodes on which a placed unit runs this resource, in this role if one is named.
+    /// The nodes on which `resource`, a member of `unit`, is placed. With a `role`, only instances in that role count.
     pub fn nodes_running(&self, unit: UnitIdx, resource: ResourceIdx, role: Option<Role>) -> IndexVec<NodeIdx, bool> {
         let mut runs_on_node = IndexVec::filled(false, self.ctx.nodes.len());
         let position = self.ctx.position_in_unit(resource);
-        for instance in self.placements[unit].iter().flatten().filter(|instance| instance.running_members > position) {
+        for instance in
+            self.placements[unit].iter().flatten().filter(|instance| instance.running_member_count > position)
+        {
             let has_role = match role {
                 None | Some(Role::Started) => true,
                 Some(Role::Promoted) => instance.is_promoted,

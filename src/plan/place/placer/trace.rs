@@ -1,4 +1,4 @@
-//! Records how the scores of one unit came about, so that `explain` can show the very numbers that decided.
+//! Records how the scores of one placement unit came about, so that `explain` can show the very numbers that decided.
 
 use crate::index::{NodeIdx, NodeScores, UnitIdx};
 use crate::place::placer::Placer;
@@ -8,17 +8,17 @@ use hafen_model::Score;
 /// One addition to a node's score: node, amount, cause.
 pub type NodeScorePart<'a> = (NodeIdx, Score, ScoreSource<'a>);
 
-/// The additions that make up one score.
+/// The additions that make up one score, each with its cause.
 pub type ScoreParts<'a> = Vec<(Score, ScoreSource<'a>)>;
 
-/// How the scores of one unit came about, besides its own parts. Recorded for `explain`.
+/// The additions that the placer made to one placement unit's base scores. Recorded for `explain`.
 pub struct ScoreTrace<'a> {
     pub unit: UnitIdx,
-    /// What colocated units, capacity and stickiness added.
+    /// What colocated placement units, capacity and stickiness added.
     pub node_parts: Vec<NodeScorePart<'a>>,
-    /// By the number of the copy: the parts of its promotion score.
+    /// The parts of each replica's promotion score, with the replica number.
     pub promotion_parts: Vec<(Option<u32>, ScoreParts<'a>)>,
-    /// The final scores, before a clone distributes its copies. Tests compare `explain` with them.
+    /// The final scores, before a clone distributes its replicas. Tests compare `explain` with them.
     #[cfg(test)]
     pub final_scores: NodeScores,
 }
@@ -36,7 +36,7 @@ impl ScoreTrace<'_> {
 }
 
 impl<'a> Placer<'_, 'a> {
-    /// Records for `explain` what was added to the scores of a unit.
+    /// Records for `explain` what was added to the scores of a placement unit.
     pub fn trace_deltas(&mut self, unit: UnitIdx, deltas: &NodeScores, source: &ScoreSource<'a>) {
         let Some(trace) = self.trace_of(unit) else { return };
         for (node, &delta) in deltas.iter_enumerated() {
@@ -46,12 +46,12 @@ impl<'a> Placer<'_, 'a> {
         }
     }
 
-    /// Whether `explain` asks about this unit.
+    /// Whether `explain` asks about this placement unit.
     pub fn is_traced(&self, unit: UnitIdx) -> bool {
         self.trace.as_ref().is_some_and(|trace| trace.unit == unit)
     }
 
-    /// The trace, if `explain` asks about this unit.
+    /// The trace, if `explain` asks about this placement unit.
     pub fn trace_of(&mut self, unit: UnitIdx) -> Option<&mut ScoreTrace<'a>> {
         self.trace.as_mut().filter(|trace| trace.unit == unit)
     }
