@@ -16,22 +16,24 @@ const MAX_ALARMS: usize = 64;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Alarm {
+    /// The index of the log entry that raised the alarm.
     pub at: LogIndex,
     pub at_ms: u64,
     pub text: String,
-    /// What the alarm is about, if the state shows when that is over. Part of format 3 (`sections`).
+    /// What the alarm is about, so that it can end by itself. None: only an acknowledgement ends it. Stored since
+    /// format 3.
     #[serde(skip)]
     pub cause: Option<AlarmCause>,
-    /// Who acknowledged the alarm. Part of format 3.
+    /// Who acknowledged the alarm. Stored since format 3.
     #[serde(skip)]
     pub acknowledged_by: Option<String>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AlarmCause {
-    /// A boot of a node. It is over when the node has joined with another one.
+    /// The alarm is about one boot of a node. It ends when the node has joined the cluster with a new boot.
     Boot { node: NodeId, boot: BootId },
-    /// The target. It is over when the target is confirmed, or when there is a newer one.
+    /// The alarm is about the target. It ends when the target is confirmed or replaced by a newer commit.
     Target,
 }
 
@@ -74,7 +76,7 @@ impl State {
 
     pub(super) fn raise_alarm_with_cause(&mut self, ctx: &mut ApplyContext<'_>, cause: AlarmCause, text: String) {
         self.raise_alarm(ctx, text);
-        // Older programs cannot store the cause.
+        // Older hafen versions cannot store the cause of an alarm.
         if self.feature_level >= SECTIONS_LEVEL
             && let Some(last_alarm) = self.alarms.last_mut()
         {
@@ -105,12 +107,12 @@ impl State {
         }
     }
 
-    /// Records that an operator has seen these alarms. Each is named by the entry that raised it, so that the command
-    /// cannot acknowledge a later alarm.
+    /// Records that an operator has seen these alarms. Each alarm is identified by the index of the log entry that
+    /// raised it, so the command cannot acknowledge a later alarm by accident.
     pub(super) fn apply_acknowledge(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        alarms: &[LogIndex],
+        alarm_indexes: &[LogIndex],
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
@@ -120,7 +122,7 @@ impl State {
         let reason_suffix = if reason.is_empty() { String::new() } else { format!(" ({reason})") };
         let mut has_acknowledged = false;
         for alarm in &mut self.alarms {
-            if !alarms.contains(&alarm.at) || alarm.acknowledged_by.is_some() {
+            if !alarm_indexes.contains(&alarm.at) || alarm.acknowledged_by.is_some() {
                 continue;
             }
             let text = format!("{actor} acknowledged{reason_suffix}: {}", alarm.text);

@@ -1,17 +1,17 @@
 //! Applies one entry of the log: hands each command to the module for its topic.
 //!
-//! Total and deterministic: every command gets an answer, none panics, and a refused command leaves the state as it
-//! was.
+//! Applying is deterministic and never panics. Every command is either accepted or refused, and a refused command
+//! leaves the state unchanged.
 
 use super::{ClaimKey, Command, Entry, Event, EventKind, OverrideKind, OverrideScope, Refusal, SECTIONS_LEVEL, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, InstanceId, LogIndex, NodeId, Reason};
 
-/// The agreed time can be half a minute old while nothing expires. A proposer's clock that differs from it by more than
-/// this is wrong.
+/// A proposer's clock counts as wrong if it differs from the cluster's shared clock (`State::now_ms`) by more than
+/// this. The shared clock itself can lag by half a minute in an idle cluster.
 const MAX_CLOCK_SKEW_MS: u64 = 60_000;
 
-/// What a handler knows about its entry, and the list to which it adds events for people.
+/// The index and time of the log entry that is being applied, and the list that collects its events.
 pub(super) struct ApplyContext<'a> {
     pub index: LogIndex,
     pub at_ms: u64,
@@ -45,48 +45,49 @@ impl ApplyContext<'_> {
 }
 
 impl State {
-    /// Applies one entry of the log and answers each of its commands, in order.
+    /// Applies one entry of the log. Returns whether each command was accepted or refused, in order, and the events.
     ///
-    /// All replicas that apply the same entries hold equal bytes afterwards.
+    /// All nodes that apply the same entries end up with byte-identical states.
     pub fn apply(&mut self, index: LogIndex, entry: &Entry) -> (Vec<Result<(), Refusal>>, Vec<Event>) {
         self.index = index;
         let mut events = Vec::new();
         let mut ctx = ApplyContext { index, at_ms: self.entry_time_ms(entry.at_ms), events: &mut events };
-        let mut answers = Vec::with_capacity(entry.commands.len());
+        let mut command_results = Vec::with_capacity(entry.commands.len());
         for command in &entry.commands {
-            let answer = self.apply_command(&mut ctx, command);
-            if answer.is_err() && planted(Planted::RefusalLeavesTrace) {
+            let result = self.apply_command(&mut ctx, command);
+            if result.is_err() && planted(Planted::RefusalLeavesTrace) {
                 self.last_override.0 += 1;
             }
-            if answer.is_ok() {
+            if result.is_ok() {
                 self.update_derived_records(&mut ctx, command);
             }
-            answers.push(answer);
+            command_results.push(result);
         }
-        (answers, events)
+        (command_results, events)
     }
 
     /// Updates the records that follow from claims and nodes. Called after every accepted command.
     fn update_derived_records(&mut self, ctx: &mut ApplyContext<'_>, command: &Command) {
         self.prune_reloads();
         self.update_notices();
-        // After these commands the node's disk may be another one, or an older copy of it.
+        // After these commands, the node's disk may have been replaced or restored from a backup.
         if let Command::Admit { node, .. } | Command::Drop { node } | Command::Condemn { node, .. } = command {
             self.forget_node_data(node);
-            self.doubt_disk_replicas(ctx, node);
+            self.mark_disk_replicas_for_recreation(ctx, node);
         }
         self.expire_in_sync(ctx);
         self.expire_awaited_monitors();
     }
 
-    /// The time of an entry, for people. It is the proposer's clock, or the agreed time if that clock is obviously
-    /// wrong.
+    /// The timestamp that events of a log entry show. It is the proposer's wall clock, unless that is obviously wrong.
+    /// In that case it is the cluster's shared clock.
     fn entry_time_ms(&self, wall_ms: u64) -> u64 {
         let is_plausible = wall_ms.abs_diff(self.now_ms) <= MAX_CLOCK_SKEW_MS;
         if self.feature_level < SECTIONS_LEVEL || self.now_ms == 0 || is_plausible { wall_ms } else { self.now_ms }
     }
 
-    /// The agreed time when an entry was proposed, as far as it is known: the last `Tick` may be half a minute old.
+    /// Estimates the cluster time at which the entry was proposed. `now_ms` alone is not enough, because the last
+    /// `Tick` may be half a minute old.
     pub(super) fn proposal_time_ms(&self, ctx: &ApplyContext<'_>) -> u64 {
         if self.feature_level < SECTIONS_LEVEL { self.now_ms } else { self.now_ms.max(ctx.at_ms) }
     }
@@ -129,7 +130,7 @@ impl State {
             Command::Report(report) => {
                 self.apply_report(ctx, report)?;
                 self.limit_fencing_for_stop(&report.key);
-                self.settle_doubts(ctx, report);
+                self.confirm_sync_doubts(ctx, report);
                 self.detect_primary(&report.key.instance.resource);
                 self.record_awaited_monitor(report);
                 Ok(())
@@ -178,7 +179,7 @@ impl State {
                 Ok(())
             }
             Command::Admit { token, node, addresses, port } => self.apply_admit(ctx, *token, node, addresses, *port),
-            Command::RaiseLevel { level } => self.apply_raise_level(*level),
+            Command::RaiseLevel { level } => self.apply_raise_feature_level(*level),
             Command::Rebooted { leader, node, boot } => self.apply_rebooted(ctx, leader, node, boot),
             Command::DeviceChecked { node, incarnation, device, error } => {
                 self.apply_device_checked(ctx, node, incarnation, device, error.as_deref())
@@ -233,7 +234,8 @@ impl State {
         }
     }
 
-    /// Commands that depend on a leader's own counts are accepted only from the newest leader.
+    /// Refuses a command unless it comes from the newest leader. Used for commands that depend on the leader's own
+    /// timers or plans.
     pub(super) fn check_leader(&self, incarnation: &Incarnation) -> Result<(), Refusal> {
         match &self.leader {
             Some(leader) if leader.incarnation == *incarnation => Ok(()),
@@ -243,7 +245,7 @@ impl State {
     }
 }
 
-/// The first `max_chars` characters of a text from outside, so that such texts cannot make the state grow.
+/// The first `max_chars` characters of a string. Limits the size of strings from agents and users in the state.
 pub(crate) fn truncate(text: &str, max_chars: usize) -> String {
     text.chars().take(max_chars).collect()
 }

@@ -1,12 +1,12 @@
-//! The agreed time: how `Tick` advances it, and what expires with it.
+//! The agreed time, which is the cluster's shared clock: how the `Tick` command advances it, and what expires with it.
 
 use crate::apply::ApplyContext;
 use crate::{ClaimKey, FenceOutcome, Membership, OpRecord, PAUSE_BETWEEN_CYCLES_MS, Refusal, State};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{Incarnation, NodeId};
 
-/// The leader ticks every few seconds while anything can expire. A longer gap means that the leader's machine was
-/// paused, so nothing may expire because of that gap.
+/// The most that one `Tick` advances the cluster's clock. The leader ticks every few seconds while anything can expire.
+/// A longer gap means that the leader's machine was paused, and nothing may expire because of such a pause.
 const MAX_TICK_MS: u64 = 60_000;
 
 impl State {
@@ -32,11 +32,11 @@ impl State {
             return Ok(());
         } else {
             self.now_ms = self.now_ms.saturating_add(elapsed_ms);
-            // The first tick of a leader skips this, because after `hafen recover` that tick spans a time which this
-            // log has not seen.
+            // Only ordinary ticks extend the time up to which replicas are known to be in sync. A new leader's first
+            // tick does not: after `hafen recover`, it may cover a period that is missing from this log.
             self.record_current_replicas();
         }
-        self.set_deadline();
+        self.set_trial_deadline();
         self.expire_timed_records(ctx);
         Ok(())
     }
@@ -77,32 +77,32 @@ impl State {
 
     /// When something expires next, so that the leader ticks only when that is necessary.
     pub fn next_expiry_ms(&self) -> Option<u64> {
-        let mut times_ms = Vec::new();
+        let mut expiry_times_ms = Vec::new();
         for override_ in self.overrides.values() {
-            times_ms.extend(override_.expires_ms);
+            expiry_times_ms.extend(override_.expires_ms);
         }
         for attempt in self.attempts.values() {
             if attempt.outcome.is_none() {
-                times_ms.push(attempt.deadline_ms);
+                expiry_times_ms.push(attempt.deadline_ms);
             }
         }
         for (key, record) in &self.history {
-            times_ms.extend(self.failure_expiry_ms(key, record));
+            expiry_times_ms.extend(self.failure_expiry_ms(key, record));
             let awaits_retry = record.fail_count > 0 && record.start_failed && record.retry_ms > self.now_ms;
             if awaits_retry && self.current_definition(&key.instance.resource).is_some() {
-                times_ms.push(record.retry_ms);
+                expiry_times_ms.push(record.retry_ms);
             }
         }
         for (name, node) in &self.nodes {
             if node.membership == Membership::Suspect {
-                times_ms.extend(self.fencing_pause_end_ms(name));
+                expiry_times_ms.extend(self.fencing_pause_end_ms(name));
             }
         }
-        times_ms.extend(self.rollout.next_tick_ms(self.now_ms));
-        times_ms.into_iter().min()
+        expiry_times_ms.extend(self.rollout.next_tick_ms(self.now_ms));
+        expiry_times_ms.into_iter().min()
     }
 
-    /// When the pause ends that follows a failed attempt to fence this node. None: no such pause is running.
+    /// When the pause after a failed attempt to fence this node ends. None if there is no such pause at the moment.
     fn fencing_pause_end_ms(&self, node: &NodeId) -> Option<u64> {
         let last_attempt = self.attempts.values().rfind(|attempt| attempt.node == *node)?;
         let has_failed = matches!(last_attempt.outcome, Some(FenceOutcome::Failed(_) | FenceOutcome::Unknown(_)));

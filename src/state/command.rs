@@ -11,7 +11,7 @@ use hafen_model::{
 use serde::{Deserialize, Serialize};
 use std::net::IpAddr;
 
-/// One entry of the log. Its commands are applied in order, and each gets its own answer.
+/// One entry of the log. Its commands are applied in order, and each is accepted or refused on its own.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Entry {
     /// The proposer's wall clock in ms since 1970. It is shown to people, and no decision depends on it.
@@ -19,11 +19,11 @@ pub struct Entry {
     pub commands: Vec<Command>,
 }
 
-/// A command that can be proposed. A command with a `leader` field depends on what the leader itself counted or
-/// planned. It is refused unless the `LeaderStart` of this leader is the newest.
+/// A change of the state that a node proposes to the log. A command with a `leader` field depends on the leader's own
+/// timers or plans. It is refused unless that leader committed the newest `LeaderStart`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Command {
-    /// One chunk of a compressed spec, at most 64 KiB.
+    /// One chunk of a compressed spec (the compiled manifests of a commit), at most 64 KiB.
     SpecChunk {
         digest: Digest,
         number: u32,
@@ -42,7 +42,7 @@ pub enum Command {
         leader: Incarnation,
         changes: Vec<AssignChange>,
     },
-    /// The first entry of a new leader, in its own term.
+    /// The first command of a newly elected leader. It records the leader and its Raft term.
     LeaderStart {
         node: NodeId,
         incarnation: Incarnation,
@@ -69,20 +69,22 @@ pub enum Command {
     Drop {
         node: NodeId,
     },
+    /// The leader and a majority of the voters miss the heartbeats of this boot.
     Suspect {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
         reason: String,
     },
-    /// A suspect node was heard again before a fencing attempt against it began.
+    /// Ends a suspicion: the node's heartbeats have resumed before an attempt to fence it began. `number` identifies
+    /// the suspicion.
     Clear {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
         number: u64,
     },
-    /// A boot that was proven off has answered a message that was sent after the proof.
+    /// A boot that was proven off is still alive: it has answered a heartbeat that was sent after the proof.
     Contradiction {
         leader: Incarnation,
         node: NodeId,
@@ -95,15 +97,14 @@ pub enum Command {
         incarnation: Incarnation,
         assignment: LogIndex,
     },
-    /// The owner of a claim moves it to another phase.
+    /// The node that holds a claim moves the claim to another phase.
     Advance {
         key: ClaimKey,
         epoch: Epoch,
         incarnation: Incarnation,
         to: Phase,
     },
-    /// The evidence `Released`: the owner has stopped the instance, and a probe that began after the stop saw it
-    /// stopped.
+    /// Ends a claim. The node has stopped the instance, and a probe that began after the stop found it stopped.
     Release {
         key: ClaimKey,
         epoch: Epoch,
@@ -111,7 +112,7 @@ pub enum Command {
     },
     /// The result of an operation under a claim.
     Report(OpReport),
-    /// A node's reading of a resource on which it has no claim.
+    /// The result of probing a resource on a node that has no claim on it.
     Probe(ProbeReport),
     FenceStart {
         leader: Incarnation,
@@ -131,19 +132,20 @@ pub enum Command {
         executor: Incarnation,
         outcome: FenceOutcome,
     },
-    /// The second half of a reboot: the node was switched on again, or `error` says why not.
+    /// The result of switching a fenced node on again, if its fencing action is a reboot. `error` is set if that
+    /// failed.
     SwitchedOn {
         attempt: AttemptId,
         executor: Incarnation,
         error: Option<String>,
     },
-    /// The lease and the watchdog time of this boot have run out for certain: the leader acknowledged nothing that the
-    /// boot sent within the last `waited_ms`.
+    /// This boot is certainly over, because its lease and its watchdog timeout have expired. The leader has
+    /// acknowledged no heartbeat that the node sent within the last `waited_ms`.
     WatchdogElapsed {
         leader: Incarnation,
         node: NodeId,
         boot: BootId,
-        /// The suspicion during which the leader counted that time.
+        /// The number of the suspicion during which the leader measured `waited_ms`.
         suspicion: u64,
         waited_ms: u64,
     },
@@ -186,6 +188,7 @@ pub enum Command {
         name: String,
         value: Option<String>,
     },
+    /// Raises the feature level of the cluster.
     RaiseLevel {
         level: u32,
     },
@@ -204,14 +207,15 @@ pub enum Command {
         addresses: Vec<IpAddr>,
         port: u16,
     },
-    /// Advances the agreed time. `elapsed_ms` is the leader's monotonic time since it applied the last `Tick`.
-    /// `wall_ms` is its wall clock.
+    /// Advances the cluster's shared clock. `elapsed_ms` is the leader's monotonic time since it applied the last
+    /// `Tick`. `wall_ms` is the leader's wall clock.
     Tick {
         leader: Incarnation,
         elapsed_ms: u64,
         wall_ms: u64,
     },
-    /// The leader hears a new boot of this node and no longer hears the old one. `boot` is the old boot: it is over.
+    /// The node has rebooted: the leader receives heartbeats from a new boot, and none from the old one. `boot` is the
+    /// old boot.
     Rebooted {
         leader: Incarnation,
         node: NodeId,
@@ -231,8 +235,9 @@ pub enum Command {
         incarnation: Incarnation,
         report: Option<WatchdogReport>,
     },
-    /// This node continues alone, in a new generation. An operator states that the nodes in `nodes_off` are off.
-    /// The logs of all other nodes are invalid in the new generation, so each needs a new token to come back.
+    /// `hafen recover`: the cluster continues on this node alone, and its recovery counter rises to `generation`. An
+    /// operator states that the nodes in `nodes_off` are off. The logs of all other nodes become invalid, so each needs
+    /// a new token to come back.
     Recover {
         node: NodeId,
         generation: u64,
@@ -241,10 +246,10 @@ pub enum Command {
         by: String,
         reason: String,
     },
-    /// A node is about to perform an operation on a copy of a clone with `notify`. This command and all that follow
-    /// need at least format 2 and feature level 2.
+    /// A node is about to perform an operation on a replica of a clone with `notify`. This command and all that follow
+    /// need at least storage format 2 and feature level 2.
     Announce(Announcement),
-    /// The agent of one copy was notified of an announced operation.
+    /// The agent of one replica was notified of an announced operation.
     Notified(NoticeAnswer),
     /// An announced operation will not take place.
     Withdraw {
@@ -252,7 +257,8 @@ pub enum Command {
         key: ClaimKey,
         incarnation: Incarnation,
     },
-    /// The target is confirmed: its leader saw that everything is healthy, or a person says so (`leader: None`).
+    /// Ends the trial of the target successfully. Either the leader saw that everything is healthy, or an operator
+    /// confirms the commit (`leader: None`).
     Confirm {
         leader: Option<Incarnation>,
         revision: Revision,
@@ -265,25 +271,25 @@ pub enum Command {
         #[serde(rename = "why")]
         reason: String,
     },
-    /// A person takes the cluster back to the last good target.
+    /// An operator rolls the cluster back to the last good target.
     Rollback {
         from: Revision,
         by: String,
         reason: String,
     },
-    /// A person allows manifests again from which the cluster had returned.
+    /// An operator allows the manifests of a rolled-back commit to be pushed again.
     ReleaseHold {
         revision: Revision,
         by: String,
     },
-    /// A new status of a commit, to be sent to the forge.
+    /// A new status of a commit, to be sent to the git hosting service.
     NoteStatus {
         leader: Incarnation,
         revision: Revision,
         state: CommitState,
         text: String,
     },
-    /// The result of sending a status to the forge. `number` is the number of that status.
+    /// The result of sending a commit status to the git hosting service. `number` is the sequence number of the status.
     StatusSent {
         leader: Incarnation,
         revision: Revision,
@@ -307,9 +313,9 @@ pub enum Command {
         seen_index: LogIndex,
         changes: Vec<AssignChange>,
     },
-    /// Like [`Command::Advance`], but decided from the state after the entry `seen_index`. A stop or demotion is
-    /// refused if an instance that needs this one was granted or promoted since then. Otherwise a late command would
-    /// stop a service under another one that already runs on top of it.
+    /// Like [`Command::Advance`], but `seen_index` names the last log entry that the node had applied when it decided.
+    /// A stop or demotion is refused if a dependent instance got a claim or was promoted since then. Otherwise a late
+    /// command could stop a service that another one has just begun to use.
     AdvanceSeen {
         key: ClaimKey,
         epoch: Epoch,
@@ -318,8 +324,8 @@ pub enum Command {
         seen_index: LogIndex,
         to: Phase,
     },
-    /// The disk of this boot went back in time: ignore what the node reported, and fence it. This command and those
-    /// below need format 3 and feature level 3.
+    /// The node's disk lost data or was restored from a backup. The cluster ignores the reports of this boot and fences
+    /// the node. This command and those below need storage format 3 and feature level 3.
     Condemn {
         leader: Incarnation,
         node: NodeId,
@@ -345,18 +351,18 @@ pub enum Command {
         device: DeviceId,
         verdict: DeviceVerdict,
     },
-    /// An operator has seen these alarms. Each is named by the entry that raised it.
+    /// An operator has seen these alarms. Each alarm is identified by the index of the log entry that raised it.
     Acknowledge {
         alarms: Vec<LogIndex>,
         by: String,
         reason: String,
     },
-    /// Another machine is to join under the name of this node, whose machine left, is proven off or never came. The
-    /// name is free again once the log's members do not contain it.
+    /// Frees the name of a node for a replacement machine. The old machine must have left, be proven off, or never have
+    /// joined. The name can be used again once it is removed from the Raft membership.
     Vacate {
         node: NodeId,
     },
-    /// An agent on this boot sets an attribute of the whole cluster, or deletes it.
+    /// An agent sets or deletes a cluster-wide attribute. `node` and `boot` say where the agent runs.
     SetClusterAttribute {
         node: NodeId,
         boot: BootId,
@@ -365,7 +371,8 @@ pub enum Command {
     },
     /// A node reports the status of a file set.
     Fits(NodeFileReport),
-    /// Whether the replica on this node has all writes of the primary, by a check that began after the entry `began`.
+    /// The result of `promoteIf`: whether the replica on this node has all writes of the primary. The check started
+    /// after the log entry `began`.
     InSync {
         resource: ResourceId,
         node: NodeId,
@@ -392,18 +399,19 @@ pub enum Command {
         by: String,
         reason: String,
     },
-    /// An operator gives up the writes that only the replica on this node has.
+    /// An operator allows a diverged replica to rejoin its primary. Writes that only this replica has will be lost.
     AllowRejoin {
         resource: ResourceId,
         node: NodeId,
         by: String,
     },
-    /// The target has taken effect, so the cluster may return to it later.
+    /// The target has taken effect, so it may serve as the destination of a later rollback.
     TargetRan {
         leader: Incarnation,
         revision: Revision,
     },
-    /// Like [`Command::Overdue`], but the last good target does not pass the checks for a new target.
+    /// The trial of the target has timed out, but the cluster cannot roll back. The last good target fails the checks
+    /// that every new target must pass, and `refusal` says why.
     RollbackRefused {
         leader: Incarnation,
         revision: Revision,
@@ -423,11 +431,11 @@ pub enum DeviceVerdict {
     Distrusted(String),
 }
 
-/// From this feature level on, `AssignSeen` and `AdvanceSeen` name the entry from which they were decided.
+/// From this feature level on, nodes may propose [`Command::AssignSeen`] and [`Command::AdvanceSeen`].
 pub const SEEN_INDEX_LEVEL: u32 = 2;
 
 impl Command {
-    /// The first format of stored bytes that can hold this command.
+    /// The lowest storage format version that can encode this command.
     ///
     /// There is no wildcard arm, so that a new command has to name its format.
     pub fn required_format(&self) -> u8 {
@@ -523,7 +531,7 @@ pub struct JoinInfo {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AssignChange {
     pub instance: InstanceId,
-    /// None: the instance is to run nowhere.
+    /// The new node and role of the instance. None if the instance is to run nowhere.
     pub to: Option<AssignedPlacement>,
 }
 
@@ -542,7 +550,8 @@ pub struct AssignedPlacement {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Precondition {
     pub instance: InstanceId,
-    /// None: on any node. `Gone` and `NotPromoted` must then be true on all nodes.
+    /// The node on which the condition must hold. With None, `Running` and `Promoted` must hold on some node, and
+    /// `Gone` and `NotPromoted` on all nodes.
     pub node: Option<NodeId>,
     pub phase: PreconditionPhase,
 }
@@ -552,9 +561,9 @@ pub enum PreconditionPhase {
     /// The instance runs, in any role, and its claim has no failure.
     Running,
     Promoted,
-    /// The instance has no claim there.
+    /// The instance has no claim.
     Gone,
-    /// The instance is not promoted there.
+    /// The instance is neither promoted nor being promoted.
     NotPromoted,
 }
 
@@ -566,9 +575,9 @@ pub struct OpReport {
     pub incarnation: Incarnation,
     pub action: ActionKind,
     pub status: ExecStatus,
-    /// The reading of a monitor, or of the monitor that followed the operation.
+    /// What a monitor found: either the operation itself was a monitor, or a monitor ran right after it.
     pub reading: Option<MonitorResult>,
-    /// The last index that the node had applied when the operation began.
+    /// The index of the last log entry that the node had applied when the operation began.
     pub began: LogIndex,
     pub duration_ms: u64,
     /// One line for people. It never contains a secret.
@@ -583,6 +592,7 @@ pub struct ProbeReport {
     /// [`hafen_model::Resource::identity_digest`] of the definition that was probed.
     pub identity: Digest,
     pub reading: MonitorResult,
+    /// The index of the last log entry that the node had applied when the probe began.
     pub began: LogIndex,
     pub text: String,
 }
@@ -603,9 +613,9 @@ pub enum FailureKind {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceOutcome {
-    /// All devices of the level read "off".
+    /// All devices of the fencing level reported "off".
     Off,
     Failed(String),
-    /// The attempt passed its deadline, or its executor was lost.
+    /// The attempt timed out, or the node that ran the fence agent was lost.
     Unknown(String),
 }

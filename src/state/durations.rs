@@ -10,17 +10,19 @@ use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many times are kept of each action: enough to include a slow one, and few enough to store in every snapshot.
+/// How many durations are stored for each action of a resource: enough to include a slow run, and few enough for every
+/// snapshot.
 const MAX_SAMPLES: usize = 5;
 
-/// A stop takes longer than its agent: it ends when a probe has seen it and the release is committed.
+/// How much longer than the agent's timeout a stop may plausibly take. A stop also includes the probe that confirms it
+/// and the commit of the release.
 const STOP_SLACK: Duration = Duration::from_secs(30);
 
-/// Times in ms, newest last.
+/// The most recent durations of each action of each resource, in ms, newest last.
 pub type Durations = BTreeMap<ResourceId, BTreeMap<ActionKind, Vec<u32>>>;
 
 impl State {
-    /// Keeps the duration of a successful action.
+    /// Records the duration of a successful action.
     pub(super) fn record_action_duration(&mut self, report: &OpReport) {
         match report.action {
             ActionKind::Start
@@ -31,18 +33,17 @@ impl State {
             | ActionKind::Reload => {
                 self.record_duration(&report.key.instance.resource, report.action, report.duration_ms)
             }
-            // A stop ends with its release, so `record_stop_duration` keeps its duration.
+            // A stop ends only when its claim is released, so `record_stop_duration` records it then.
             ActionKind::Stop | ActionKind::Probe | ActionKind::Monitor | ActionKind::Notify => {}
         }
     }
 
-    /// Keeps the duration of a stop, including the probe that saw it. It is measured with the wall clock of the node
-    /// that stopped the instance. Somebody may have set that clock in the meantime, so a duration far above the
-    /// time-out is wrong and is not kept.
+    /// Records the duration of a stop, including the probe that confirmed it. The duration is measured with the node's
+    /// wall clock, which somebody may have set in the meantime. So a duration far above the timeout is discarded.
     pub(super) fn record_stop_duration(&mut self, resource: &ResourceId, claim: &Claim, now_ms: u64) {
         let definition = self.definitions.get(&claim.definition);
-        let stop = definition.and_then(|definition| definition.resource.operations.get(&OpName::Stop));
-        let max_duration = stop.map_or(Duration::ZERO, |stop| stop.timeout) + STOP_SLACK;
+        let stop_settings = definition.and_then(|definition| definition.resource.operations.get(&OpName::Stop));
+        let max_duration = stop_settings.map_or(Duration::ZERO, |stop_settings| stop_settings.timeout) + STOP_SLACK;
         let elapsed = Duration::from_millis(now_ms.saturating_sub(claim.since_ms));
         if elapsed <= max_duration {
             self.record_duration(resource, ActionKind::Stop, elapsed.as_millis() as u64);
@@ -50,23 +51,23 @@ impl State {
     }
 
     fn record_duration(&mut self, resource: &ResourceId, action: ActionKind, duration_ms: u64) {
-        // Nodes with older versions do not keep durations, and all states must be equal.
+        // Older hafen versions do not record durations, and all nodes must compute the same state.
         if self.feature_level < RELOAD_LEVEL {
             return;
         }
         let samples = self.durations.entry(resource.clone()).or_default().entry(action).or_default();
         samples.push(u32::try_from(duration_ms).unwrap_or(u32::MAX));
-        let surplus = samples.len().saturating_sub(MAX_SAMPLES);
-        samples.drain(..surplus);
+        let surplus_count = samples.len().saturating_sub(MAX_SAMPLES);
+        samples.drain(..surplus_count);
     }
 
-    /// The longest of the kept durations of this action on this resource. None: there are none.
+    /// The longest recorded duration of this action on this resource, if any is recorded.
     pub fn longest_duration(&self, resource: &ResourceId, action: ActionKind) -> Option<Duration> {
         let longest = self.durations.get(resource)?.get(&action)?.iter().max()?;
         Some(Duration::from_millis((*longest).into()))
     }
 
-    /// The longest fencing attempt, among those still known, that proved this node off. None: there was none.
+    /// The duration of the slowest recorded attempt that fenced this node successfully, if there is one.
     pub fn longest_fence_duration(&self, node: &NodeId) -> Option<Duration> {
         self.attempts
             .values()

@@ -3,7 +3,7 @@
 use hafen_model::{InstanceId, LogIndex, NodeId, Reason};
 use serde::{Deserialize, Serialize};
 
-/// One line of history. Applying a command makes it, so it is equal on every node.
+/// One line of the cluster's history. Events are produced when commands are applied, so all nodes have the same events.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Event {
@@ -47,17 +47,17 @@ pub enum EventKind {
     Alarm,
     /// A fencing device fails its scheduled check, or passes it again.
     FenceCheck,
-    // The copies of a clone are notified of an operation.
+    // The replicas of a clone are notified of an operation.
     Announced,
     // An agent applied changed parameters without a restart.
     Reloaded,
-    // Statuses of commits cannot be sent to the forge, or can be sent again.
+    // Commit statuses cannot be sent to the git hosting service, or can be sent again.
     Report,
-    // A node reports on a set of files.
+    // A node reports on a file set.
     Files,
-    // A copy has caught up with the promoted one, or has fallen behind.
+    // A replica has caught up with the primary, or has fallen behind.
     InSync,
-    // A disk of a guest is made, kept or destroyed, or one of its copies changes.
+    // A disk of a guest is created, orphaned or destroyed, or one of its disk replicas changes.
     Disk,
     // An operator opened the console of a guest.
     Console,

@@ -1,7 +1,8 @@
 //! The replicated state machine: everything that the cluster has agreed on.
 //!
-//! Answers: is this command allowed now, and what is the state after it? Input: a [`State`] and an [`Entry`] of the
-//! log. Output: the next state, one answer per command, and the [`Event`]s that are shown to people.
+//! This crate decides whether a command is allowed now, and computes the state after it. Input: a [`State`] and an
+//! [`Entry`] of the log. Output: the next state, an acceptance or a refusal of each command, and the [`Event`]s for
+//! operators.
 //!
 //! Invariants (a test checks each of them):
 //! - the live claims of a resource never exceed its limits, except for claims on instances that a probe *found*
@@ -58,7 +59,8 @@ pub use command::{
     Precondition, PreconditionPhase, ProbeReport, SEEN_INDEX_LEVEL,
 };
 pub use data::disks::{
-    BehindNote, DiskCommand, DiskDecision, DiskRecord, DiskReplicaRecord, DiskReplicaState, DiskReport, UnusableReason,
+    DiskCommand, DiskDecision, DiskRecord, DiskReplicaBehind, DiskReplicaRecord, DiskReplicaState, DiskReport,
+    UnusableReason,
 };
 pub use data::file_reports::{
     FileReport, FileReportRecord, FileReports, InvalidatedBy, NodeFileReport, UnsettledFiles, resource_placements_of,
@@ -102,126 +104,138 @@ use std::sync::Arc;
 /// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
-/// From this feature level on, stricter rules hold for replicas (`primaries`, `accept_loss`, `disks`), for commits
-/// (`renames`, `rollout`) and for failed stops (`failure_fencing`).
+/// From this feature level on, the state machine applies stricter rules. They concern replicated data (modules
+/// `primaries`, `accept_loss`, `disks`), new commits (`renames`, `rollout`) and fencing after failed stops
+/// (`failure_fencing`).
 pub const STRICT_LEVEL: u32 = 4;
 
-/// Everything that the cluster has agreed on. All replicas that applied the same entries have equal states.
+/// Everything that the cluster has agreed on. All nodes that applied the same log entries have equal states.
+///
+/// Fields with `#[serde(skip)]` were added after storage format 1. The module `storage` stores them separately.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct State {
     /// Selects the rules by which `apply` and `plan` work, so that nodes with different versions compute the same
     /// results.
     pub feature_level: u32,
-    /// `hafen recover` raises it. Replicas of different generations never talk to each other.
+    /// How often `hafen recover` has continued the cluster on a single node. Nodes that disagree on this number never
+    /// talk to each other.
     pub generation: u64,
     /// The index of the last applied entry.
     pub index: LogIndex,
-    /// The agreed time: wall time in ms since 1970. `Tick` advances it, and it never goes back. Expiry times and rules
-    /// with dates are compared with it, so a date takes effect with the next `Tick`; evidence that a boot is off never
-    /// depends on it.
+    /// The cluster's shared clock, called the agreed time, in ms since 1970. The `Tick` command advances it, and it
+    /// never goes back. Expiry times and rules with dates are compared with it, so a date takes effect with the next
+    /// `Tick`. Evidence that a boot is off never depends on it.
     pub now_ms: u64,
-    /// The last epoch that was given out. The next one is higher by one.
+    /// The last epoch that was issued. An epoch is a unique, increasing number that identifies a claim or a notice.
     pub last_epoch: Epoch,
     pub target: Option<Target>,
-    /// The target to which the cluster returns if the current one turns out to be bad. Its spec is kept.
+    /// The target to which the cluster rolls back if the current one turns out to be bad. Its spec stays in `specs`.
     pub last_good: Option<Target>,
-    /// Unused. It stays only because format 1 stores it. [`Rollout::held`] has the held revisions.
+    /// Unused. The field stays only because storage format 1 contains it. [`Rollout::held`] has replaced it.
     #[serde(rename = "held")]
     pub unused_held: BTreeSet<Revision>,
-    /// Specs of which some chunks have arrived, but not all.
+    /// Unfinished uploads of specs (compiled manifests), by the digest of the spec. A spec arrives in several chunks.
     pub uploads: BTreeMap<Digest, SpecUpload>,
-    /// Complete specs: those of the target and of the last good target.
+    /// The compiled manifests of the target and of the last good target, by their digest.
     pub specs: BTreeMap<Digest, Arc<Spec>>,
     /// The digest of each resource's definition in the target.
     #[serde(rename = "current")]
     pub current_definitions: BTreeMap<ResourceId, Digest>,
     /// Definitions by digest. A definition is kept while the target or a claim refers to it.
     pub definitions: BTreeMap<Digest, Arc<InstanceDefinition>>,
-    /// Nodes that were admitted with a token: they may talk to the cluster. The value says where they listen. This and
-    /// the tokens are agreed, so that any node can answer a join, and a used token is used on all nodes.
+    /// The nodes that may talk to the cluster, with the addresses on which they listen. Admissions and join tokens are
+    /// in the replicated state, so any node can handle a join request, and a token works only once in the whole
+    /// cluster.
     pub admitted: BTreeMap<NodeId, AdmittedNode>,
     pub tokens: BTreeMap<u64, StoredToken>,
     pub nodes: BTreeMap<NodeId, NodeState>,
     pub assignment: BTreeMap<InstanceId, Assignment>,
     pub claims: BTreeMap<ClaimKey, Claim>,
+    /// The last operation and the failures of each instance on each node.
     pub history: BTreeMap<ClaimKey, OpRecord>,
     pub probes: BTreeMap<ProbeKey, Probe>,
+    /// The open and the most recent fencing attempts.
     pub attempts: BTreeMap<AttemptId, FenceAttempt>,
+    /// The id of the newest fencing attempt.
     pub last_attempt: AttemptId,
     /// Fencing levels that were proved to work, or for which an operator vouches.
     pub trust: BTreeMap<LevelTrustKey, LevelTrust>,
     pub overrides: BTreeMap<OverrideId, Override>,
+    /// The id of the newest override.
     pub last_override: OverrideId,
-    /// The leader with the newest `LeaderStart`. Only it may propose commands that have a `leader` field.
+    /// The leader that committed the newest `LeaderStart` command. Commands with a `leader` field are accepted only
+    /// from this leader.
     pub leader: Option<Leader>,
-    /// Broken invariants and contradictions, newest last. Their number is bounded.
+    /// The alarms that were raised, newest last. The oldest are dropped when there are too many.
     pub alarms: Vec<Alarm>,
-    /// Announced operations on copies of clones with `notify`. Part of format 2, which is stored behind format 1
-    /// (`snapshot`).
+    /// Pending notifications about operations on replicas of clones with `notify`. Stored since format 2.
     #[serde(skip)]
     pub notices: BTreeMap<Epoch, Notice>,
-    /// The new definition for each reload that is under way. Part of format 2.
+    /// For each claim that is being reloaded, the digest of the new resource definition. Stored since format 2.
     #[serde(skip)]
     pub reloads: BTreeMap<ClaimKey, Digest>,
     /// Resources that were stopped because they ran more than once (`multipleActive: StopOnly`). They stay stopped
-    /// until an operator cleans them up. Part of format 2.
+    /// until an operator runs `hafen cleanup`. Stored since format 2.
     #[serde(skip)]
     pub halted: BTreeSet<ResourceId>,
-    /// The tickets of this site, by name. A ticket that is missing here is not granted. Part of format 2.
+    /// The multi-site tickets (as in Pacemaker's booth) of this cluster, by name. A ticket that is missing here is not
+    /// granted. Stored since format 2.
     #[serde(skip)]
     pub tickets: BTreeMap<String, TicketState>,
-    /// How long the last actions took. Part of format 2.
+    /// How long the most recent starts, stops and other actions of each resource took. Stored since format 2.
     #[serde(skip)]
     pub durations: Durations,
-    /// Whether the target is on trial, and which revisions the cluster returned from. Part of format 2.
+    /// Whether the target is on trial, and which commits were rolled back. Stored since format 2.
     #[serde(skip)]
     pub rollout: Rollout,
-    /// Statuses of commits that a forge must receive. Part of format 2.
+    /// The commit statuses to be sent to the git hosting service. Stored since format 2.
     #[serde(skip)]
     pub outbox: Outbox,
-    /// Boots whose disk went back in time. Their reports are ignored, and they must be fenced. Part of format 3
-    /// (`sections`).
+    /// Nodes whose disk lost data or was restored from a backup, each with the affected boot. The cluster ignores the
+    /// reports of such a boot and fences the node. Stored since format 3.
     #[serde(skip)]
     pub condemned: BTreeMap<NodeId, CondemnedBoot>,
-    /// Resources that somebody may have moved by hand, each with the entry since which all nodes must look for it
-    /// again. A probe that began before that entry does not count. Part of format 3.
+    /// Resources that somebody may have moved by hand, so that all nodes must probe them again. The value is a log
+    /// index: a probe that began before it does not count. Stored since format 3.
     #[serde(skip)]
     pub reprobe_since: BTreeMap<ResourceId, LogIndex>,
-    /// Fencing devices that read "off" for a node that was online, by the node that saw it. Part of format 3.
+    /// Fencing devices that wrongly reported "off" for an online node. They are grouped by the node that queried the
+    /// device, and the string describes the incident. Stored since format 3.
     #[serde(skip)]
     pub distrusted_devices: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
-    /// Fencing devices that were distrusted once, and are trusted again. Part of format 3.
+    /// Fencing devices that once wrongly reported "off", but are trusted again. Stored since format 3.
     #[serde(skip)]
     pub previously_distrusted: BTreeSet<DeviceId>,
-    /// What agents store for the whole cluster. Part of format 3.
+    /// The cluster-wide attributes that agents have set, by name. Stored since format 3.
     #[serde(skip)]
     pub cluster_attributes: BTreeMap<String, String>,
-    /// See [`State::node_number`]. Part of format 3.
+    /// The permanent numeric id of each node; see [`State::node_number`]. Stored since format 3.
     #[serde(skip)]
     pub node_numbers: BTreeMap<NodeId, u32>,
-    /// The status of each file set on each node. Part of format 3.
+    /// The status of each file set on each node. Stored since format 3.
     #[serde(skip)]
     pub file_reports: FileReports,
-    /// The last promotion of each promotable resource that has a file set. Part of format 3.
+    /// The last promotion of each promotable resource that has a file set. Stored since format 3.
     #[serde(skip)]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
-    /// Who is signed in to the console. Part of format 3.
+    /// Who is signed in to the web console. Stored since format 3.
     #[serde(skip)]
     pub sessions: Sessions,
-    /// The disks of guests. Part of format 3.
+    /// The virtual disks of guests. Stored since format 3.
     #[serde(skip)]
     pub disks: BTreeMap<DiskId, DiskRecord>,
-    /// What each guest was last started with. Part of format 3.
+    /// The settings with which each guest was last started. Stored since format 3.
     #[serde(skip)]
     pub started_guests: BTreeMap<ResourceId, Arc<Guest>>,
-    /// The node that was fenced because a stop of each resource failed there. Part of format 4.
+    /// For each resource whose stop failed, the node that was fenced because of that failure. Stored since format 4.
     #[serde(skip)]
     pub fenced_for_stop: BTreeMap<ResourceId, NodeId>,
-    /// The replicas that were not monitored since the entry that ended their maintenance. Part of format 4.
+    /// The replicas that must be monitored once after a maintenance, by resource and node. The value is the index of
+    /// the log entry that ended the maintenance. Stored since format 4.
     #[serde(skip)]
     pub awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, LogIndex>>,
-    /// The online nodes are not a majority. Only a state that was read from a document can say so: this
-    /// cluster agrees on nothing without a quorum, so its own state never does. Never stored.
+    /// True if the online nodes are not a majority. Only a state that was read from a JSON document for offline
+    /// planning can have this flag, because a live cluster commits nothing without a quorum. It is never stored.
     #[serde(skip)]
     pub without_quorum: bool,
 }
@@ -233,10 +247,11 @@ pub struct Target {
     pub spec: Digest,
     pub accepted_at: LogIndex,
     pub accepted_ms: u64,
+    /// Who made this commit the target.
     pub by: String,
 }
 
-/// Whether this site has a ticket.
+/// Whether this cluster holds a multi-site ticket (as in Pacemaker's booth).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct TicketState {
     pub granted: bool,

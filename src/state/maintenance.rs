@@ -34,7 +34,7 @@ impl State {
     }
 
     /// Makes all nodes probe the resources that hafen does not manage yet, but will manage under the next spec.
-    pub(super) fn probe_newly_managed(&mut self, next_spec: &Spec) {
+    pub(super) fn reprobe_newly_managed(&mut self, next_spec: &Spec) {
         let Some(current_spec) = self.spec().cloned() else { return };
         let mut newly_managed = BTreeSet::new();
         for name in next_spec.resources.keys() {
@@ -69,13 +69,14 @@ impl State {
         }
         for (key, claim) in &self.claims {
             if claim.role != Role::Started && is_affected(key) {
-                let nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
-                nodes.insert(key.node.clone(), self.index);
+                let awaited_nodes = self.awaited_monitors.entry(key.instance.resource.clone()).or_default();
+                awaited_nodes.insert(key.node.clone(), self.index);
             }
         }
     }
 
-    /// The entry after which a monitor of this claim must begin, if one is awaited.
+    /// Tells whether this claim must be monitored once after a maintenance. Returns the index of the log entry after
+    /// which that monitor must begin.
     pub fn awaited_monitor(&self, key: &ClaimKey) -> Option<LogIndex> {
         self.awaited_monitors.get(&key.instance.resource)?.get(&key.node).copied()
     }
@@ -88,18 +89,21 @@ impl State {
         }
     }
 
-    /// Stops waiting for monitors that cannot come. Called after every accepted command.
+    /// Stops waiting for the post-maintenance monitors of replicas that are offline, failed or not in the phase
+    /// `Running`. Called after every accepted command.
     pub(super) fn expire_awaited_monitors(&mut self) {
-        let mut awaited = std::mem::take(&mut self.awaited_monitors);
-        for (resource, nodes) in &mut awaited {
-            nodes.retain(|node, _| self.is_online(node) && self.claim_on(resource, node).is_some_and(Claim::is_steady));
+        let mut awaited_monitors = std::mem::take(&mut self.awaited_monitors);
+        for (resource, nodes) in &mut awaited_monitors {
+            nodes.retain(|node, _| {
+                self.is_online(node) && self.claim_on(resource, node).is_some_and(Claim::is_running_and_idle)
+            });
         }
-        awaited.retain(|_, nodes| !nodes.is_empty());
-        self.awaited_monitors = awaited;
+        awaited_monitors.retain(|_, nodes| !nodes.is_empty());
+        self.awaited_monitors = awaited_monitors;
     }
 
-    /// Makes probes of these resources stale if they began before this entry. A probe that began during a maintenance
-    /// may be reported after it.
+    /// Makes the state refuse probes of these resources that began before the current log entry. A probe that began
+    /// during a maintenance may be reported after its end.
     fn refuse_earlier_probes<'a>(&mut self, resources: impl Iterator<Item = &'a ResourceId>) {
         if self.feature_level >= STRICT_LEVEL {
             self.reprobe_since.extend(resources.map(|name| (name.clone(), self.index)));

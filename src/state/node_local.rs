@@ -1,4 +1,5 @@
-//! What one node knows and the log does not. `reconcile` produces these values, and `api` shows them.
+//! Types for what only one node knows, because it is not in the log. The crate `reconcile` produces these values, and
+//! `api` shows them.
 
 use crate::DeviceVerdict;
 use hafen_model::{DeviceId, NodeId};
@@ -8,7 +9,8 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PowerReading {
     On,
-    /// This proves nothing by itself, because the device may be wrong or may belong to another machine.
+    /// The device reports "off". This alone proves nothing, because the device may be wrong or may belong to another
+    /// machine.
     Off,
     /// The device could not be used, for this reason.
     Failed(String),
@@ -19,11 +21,11 @@ pub enum PowerReading {
 pub struct DeviceCheckResult {
     /// The wall clock of this node, in ms since 1970.
     pub at_ms: u64,
-    /// None: the device could be used.
+    /// Why the check failed. None if the device worked.
     pub error: Option<String>,
 }
 
-/// What a device answered when it was last asked about one node.
+/// The result of the last query of a fencing device about the power state of one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DeviceAnswer {
     /// When the check began, by the wall clock of this node, in ms since 1970.
@@ -34,15 +36,15 @@ pub struct DeviceAnswer {
 /// The last answer of each device about each node that it can switch.
 pub type DeviceAnswers = BTreeMap<(DeviceId, NodeId), DeviceAnswer>;
 
-/// What this node knows about one of its instances and could not commit to the log.
+/// The state of a local instance that this node could not commit to the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UncommittedPhase {
     Stopping,
-    /// A probe has seen it stopped.
+    /// A probe has found the instance stopped.
     Stopped,
     StopFailed,
-    /// Started again in place.
+    /// The instance is being restarted on this node.
     Starting,
-    /// A monitor has found it failed.
+    /// A monitor has found that the instance has failed.
     Failed,
 }

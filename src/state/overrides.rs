@@ -7,11 +7,11 @@ use hafen_model::{InstanceId, NodeId, OverrideId, ResourceId};
 use serde::{Deserialize, Serialize};
 use std::mem::discriminant;
 
-/// Operators set far fewer overrides than this by hand.
+/// The maximum number of overrides. Operators set far fewer by hand.
 const MAX_OVERRIDES: usize = 1_000;
 
-/// A temporary instruction that is not in git: drain, move, maintenance and so on. It is in the log and not kept by one
-/// daemon, so that it also holds after a change of the leader.
+/// A temporary instruction that is not in git, such as a drain, a move or a maintenance. It is stored in the replicated
+/// log, so it survives a change of the leader.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Override {
     pub scope: OverrideScope,
@@ -19,7 +19,8 @@ pub struct Override {
     pub by: String,
     pub reason: String,
     pub since_ms: u64,
-    /// None: it lasts until it is cleared. `Move` and `Ban` also end once the resource runs where they want it.
+    /// When the override expires. With None it lasts until it is cleared. `Move` and `Ban` also end once the resource
+    /// runs where they want it.
     pub expires_ms: Option<u64>,
 }
 
@@ -103,13 +104,16 @@ impl State {
                 let message = format!("{node} still holds the claim on {key}: `hafen drain {node}` first");
                 return Err(Refusal::NotAllowed { reason: message });
             }
-            // The node disarms its watchdog, so time proves nothing until the node reports an armed watchdog again.
+            // The node disarms its watchdog, so an expired lease is no evidence until the node reports an armed
+            // watchdog again.
             if let Some(node) = self.nodes.get_mut(node) {
                 node.watchdog = None;
             }
         }
         // The new override replaces one of the same kind for the same scope.
-        self.overrides.retain(|_, old| old.scope != *scope || discriminant(&old.kind) != discriminant(kind));
+        self.overrides.retain(|_, old_override| {
+            old_override.scope != *scope || discriminant(&old_override.kind) != discriminant(kind)
+        });
         self.last_override.0 += 1;
         let new_override = Override {
             scope: scope.clone(),
@@ -134,18 +138,21 @@ impl State {
         id: OverrideId,
         actor: &str,
     ) -> Result<(), Refusal> {
-        let Some(cleared) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
-        let text =
-            compat::override_event(actor, &format!("{} for {} ended", cleared.kind.display_name(), cleared.scope));
-        self.finish_override(ctx, &cleared, text);
+        let Some(cleared_override) = self.overrides.remove(&id) else { return Err(Refusal::NothingToDo) };
+        let text = compat::override_event(
+            actor,
+            &format!("{} for {} ended", cleared_override.kind.display_name(), cleared_override.scope),
+        );
+        self.finish_override(ctx, &cleared_override, text);
         Ok(())
     }
 
-    /// Reports that an override was removed, and resumes what it had suspended.
-    pub(crate) fn finish_override(&mut self, ctx: &mut ApplyContext<'_>, removed: &Override, text: String) {
-        ctx.emit_override_event(&removed.scope, text);
-        self.probe_after_maintenance(removed);
-        self.extend_trial_after(removed);
+    /// Emits the event for a removed override. Also triggers the probes after a maintenance, and extends a trial that
+    /// the override has delayed.
+    pub(crate) fn finish_override(&mut self, ctx: &mut ApplyContext<'_>, removed_override: &Override, text: String) {
+        ctx.emit_override_event(&removed_override.scope, text);
+        self.probe_after_maintenance(removed_override);
+        self.extend_trial_after(removed_override);
     }
 
     /// Whether the target has a resource, group or clone with this name.
@@ -185,7 +192,7 @@ impl OverrideScope {
         }
     }
 
-    /// The instance under which the events of a resource are found.
+    /// The instance id for events about this override, if its scope is a resource.
     fn instance(&self) -> Option<InstanceId> {
         match self {
             Self::Resource(resource) => Some(InstanceId::plain(resource.clone())),

@@ -8,7 +8,7 @@ use hafen_model::{LogIndex, NodeId};
 use std::future::Future;
 use std::sync::Arc;
 
-/// The answers to proposed commands, in order, and the index of their entry.
+/// The result of a proposal: the index of its log entry, and whether each command was accepted or refused.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct Applied {
     pub index: LogIndex,
@@ -48,11 +48,11 @@ pub struct Leadership {
 
 /// The log, as the daemon uses it.
 pub trait Log: Send + Sync + 'static {
-    /// Proposes commands as one entry. The leader receives them, whichever node it is. Returns when this node has
-    /// applied the entry.
+    /// Proposes commands as one log entry. If another node leads, the entry is forwarded to it. Returns when this node
+    /// has applied the entry.
     fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
-    /// Like `propose`, but refused unless this node is the leader of this term. For commands that depend on this node's
-    /// own counts.
+    /// Like `propose`, but fails unless this node is the leader in `term`. Used for commands that depend on the
+    /// leader's own timers or plans.
     fn propose_as_leader(
         &self,
         term: u64,

@@ -1,4 +1,4 @@
-//! Questions about a state that several modules ask.
+//! Read-only queries on a [`State`] that several modules use.
 
 pub use crate::claims::limits::ClaimLimits;
 
@@ -40,13 +40,13 @@ pub fn definition_with_clone(
 }
 
 impl State {
-    /// The spec that the cluster follows.
+    /// The spec (the compiled manifests) of the target.
     pub fn spec(&self) -> Option<&Arc<Spec>> {
         self.specs.get(&self.target.as_ref()?.spec)
     }
 
-    /// Like [`State::spec`], for rules that apply only from this feature level on.
-    pub(crate) fn spec_from_level(&self, level: u32) -> Option<&Arc<Spec>> {
+    /// The spec of the target, or None if the cluster's feature level is below `level`.
+    pub(crate) fn spec_if_feature_level(&self, level: u32) -> Option<&Arc<Spec>> {
         if self.feature_level < level {
             return None;
         }
@@ -58,28 +58,28 @@ impl State {
         self.history.iter().filter(|(_, record)| record.fail_count > 0).map(|(key, _)| &key.instance.resource)
     }
 
-    /// Whether the target was accepted after this entry.
+    /// Whether the target was accepted after the log entry with this index.
     pub(crate) fn has_new_target_since(&self, index: LogIndex) -> bool {
         self.target.as_ref().is_some_and(|target| target.accepted_at > index)
     }
 
     /// Whether two definitions with different names are the same service. The metadata of the target's agents says
     /// which parameters decide that.
-    pub fn is_same_service(&self, old: &InstanceDefinition, new: &InstanceDefinition) -> bool {
+    pub fn is_same_service(&self, old_definition: &InstanceDefinition, new_definition: &InstanceDefinition) -> bool {
         match self.spec() {
-            Some(spec) => spec.is_same_service(&old.resource, &new.resource),
-            None => old.resource.identity_digest() == new.resource.identity_digest(),
+            Some(spec) => spec.is_same_service(&old_definition.resource, &new_definition.resource),
+            None => old_definition.resource.identity_digest() == new_definition.resource.identity_digest(),
         }
     }
 
-    /// Whether a cluster has agreed on this state and acts on it. A state that was read from a document is used only
-    /// for planning. If it has a leader, the leader's term is 0.
+    /// Whether this state comes from a running cluster, and not from a JSON document for offline planning. A state from
+    /// a document has no leader, or a leader with the term 0.
     pub fn is_from_live_cluster(&self) -> bool {
         self.leader.as_ref().is_some_and(|leader| leader.term > 0)
     }
 
-    /// Whether the node is a remote node, which is not a member of the cluster. Git says so, or the last known `Node`
-    /// document.
+    /// Whether the node is a Pacemaker-style remote node, which is not a member of the cluster. The target's `Node`
+    /// manifest decides, or else the last stored one.
     pub fn is_remote(&self, node: &NodeId) -> bool {
         if let Some(spec) = self.spec()
             && let Some(definition) = spec.nodes.get(node)
@@ -89,12 +89,12 @@ impl State {
         self.node_document(node).is_some_and(|document| document.node.role == NodeRole::Remote)
     }
 
-    /// The last `Node` document of a member, which is kept after git removed it.
+    /// The last known `Node` manifest of a node. It stays available after it was removed from git.
     pub(crate) fn node_document(&self, node: &NodeId) -> Option<&NodeDocument> {
         self.nodes.get(node)?.document.as_deref()
     }
 
-    /// The definition that a start would use.
+    /// The definition of a resource in the target, with its digest. A new start uses this definition.
     pub fn current_definition(&self, resource: &ResourceId) -> Option<(Digest, &Arc<InstanceDefinition>)> {
         let digest = self.current_definitions.get(resource)?;
         Some((*digest, self.definitions.get(digest)?))
@@ -119,7 +119,7 @@ impl State {
     /// Whether an instance has claims, and all of them are `Running` without a failure.
     pub fn is_running_steadily(&self, instance: &InstanceId) -> bool {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance).peekable();
-        claims.peek().is_some() && claims.all(|(_, claim)| claim.is_steady())
+        claims.peek().is_some() && claims.all(|(_, claim)| claim.is_running_and_idle())
     }
 
     pub fn claims_on<'a>(&'a self, node: &'a NodeId) -> impl Iterator<Item = (&'a ClaimKey, &'a Claim)> {
@@ -131,8 +131,8 @@ impl State {
     pub fn is_probed(&self, resource: &ResourceId, node: &NodeId) -> bool {
         let key = ProbeKey { resource: resource.clone(), node: node.clone() };
         let Some(probe) = self.probes.get(&key) else { return false };
-        let Some(state) = self.nodes.get(node) else { return false };
-        probe.incarnation.boot == state.incarnation.boot
+        let Some(node_state) = self.nodes.get(node) else { return false };
+        probe.incarnation.boot == node_state.incarnation.boot
             && probe.reading.proves_stopped()
             && self.current_identity(resource) == Some(probe.identity)
     }
@@ -159,7 +159,7 @@ impl State {
         self.nodes.get(node).is_some_and(|node| node.membership == Membership::Online)
     }
 
-    /// The nodes that vote by their `Node` documents, and have joined.
+    /// The nodes that have joined the cluster and whose `Node` manifest gives them a vote.
     pub fn voters(&self) -> Vec<&NodeId> {
         let Some(spec) = self.spec() else { return Vec::new() };
         let voters = spec.nodes.iter().filter(|(name, node)| node.role.votes() && self.nodes.contains_key(*name));
@@ -172,7 +172,7 @@ impl State {
         Some((*id, attempt))
     }
 
-    /// The overrides of a scope, with their numbers.
+    /// The overrides with this scope, with their ids.
     pub fn overrides_of<'a>(&'a self, scope: &'a OverrideScope) -> impl Iterator<Item = (OverrideId, &'a Override)> {
         self.overrides
             .iter()

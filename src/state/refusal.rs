@@ -19,6 +19,7 @@ pub enum Refusal {
     NotOnline {
         node: NodeId,
     },
+    /// The boot was proven off, so it can never take part again.
     BurntBoot {
         node: NodeId,
         boot: BootId,
@@ -44,11 +45,12 @@ pub enum Refusal {
         resource: ResourceId,
         limit: String,
     },
-    /// The resource exceeds its limits, because copies of it were found running. No claim is granted until it is within
-    /// its limits again.
+    /// The resource exceeds its limits, because probes found additional instances running. No claim is granted until it
+    /// is within its limits again.
     OverLimit {
         resource: ResourceId,
     },
+    /// A precondition of the assignment does not hold yet. `fact` describes it.
     FactMissing {
         fact: String,
     },
@@ -59,6 +61,7 @@ pub enum Refusal {
     WrongPhase {
         key: ClaimKey,
     },
+    /// The command is based on a state that has changed since.
     StaleObservation,
     UnknownResource {
         resource: ResourceId,
@@ -74,7 +77,7 @@ pub enum Refusal {
     TargetMoved {
         current: Option<Revision>,
     },
-    /// The cluster returned from a commit with the same manifests.
+    /// A commit with the same manifests was rolled back, and no operator has allowed them again.
     Held {
         revision: Revision,
         #[serde(rename = "why")]
@@ -98,8 +101,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// A refusal for a reason that has no variant. Nodes of different versions exchange refusals, so such a reason
-    /// travels as text.
+    /// Creates a refusal with a free-form reason. Nodes of different versions exchange refusals, so a new reason is
+    /// sent as a string and gets no variant of its own.
     pub(crate) fn not_allowed(reason: impl fmt::Display) -> Self {
         Self::NotAllowed { reason: reason.to_string() }
     }

@@ -1,11 +1,13 @@
-//! Who is signed in to the console. A link becomes a session when it is used, so it works once on all nodes.
+//! Who is signed in to the web console. Opening a login link replaces it with a session, so each link works only once
+//! in the whole cluster.
 
 use super::Refusal;
 use hafen_model::{Digest, NodeId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The most valid links and sessions. Each expires after some hours, so normal use stays far below this.
+/// The maximum number of valid login links and sessions. Each expires after some hours, so normal use stays far below
+/// this.
 const MAX_SESSIONS: usize = 1_000;
 
 /// The login links and sessions, by the digest of their secret.
@@ -16,7 +18,7 @@ pub struct Sessions {
     by_secret: BTreeMap<Digest, Session>,
 }
 
-/// A login link or a session. Its times are agreed times.
+/// A login link or a session of the web console. Its timestamps use the cluster's shared clock.
 ///
 /// Commands in the log contain this type, so a new field would change their format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,20 +26,29 @@ pub struct Session {
     /// The user who ran `hafen login`, and where.
     pub user: String,
     pub node: NodeId,
-    /// `NAME <MAIL>`, for commits.
+    /// The git author for commits made in this session, as `NAME <MAIL>`.
     pub author: String,
+    /// Whether the user may change the cluster, and not only view it.
     pub may_act: bool,
     #[serde(rename = "made_ms")]
     pub created_ms: u64,
-    /// When the link expires. None: it was used, and the secret is that of a cookie.
+    /// When the login link expires. None once the link was used, so that this is a session with a cookie.
     pub link_ends_ms: Option<u64>,
     pub ends_ms: u64,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SessionChange {
-    Offer { link: Digest, session: Session },
-    Open { link: Digest, cookie: Digest },
+    /// Creates a login link. `link` is the digest of its secret.
+    Offer {
+        link: Digest,
+        session: Session,
+    },
+    /// Exchanges a login link for a session cookie.
+    Open {
+        link: Digest,
+        cookie: Digest,
+    },
     End(Digest),
 }
 
@@ -65,12 +76,12 @@ impl Sessions {
                 self.by_secret.insert(*link, session.clone());
             }
             SessionChange::Open { link, cookie } => {
-                let offered = match self.get(link, now_ms) {
+                let link_session = match self.get(link, now_ms) {
                     Some(session) if session.link_ends_ms.is_some() => session.clone(),
                     Some(_) | None => return Err(Refusal::not_allowed("the link was used, or is too old")),
                 };
                 self.by_secret.remove(link);
-                self.by_secret.insert(*cookie, Session { link_ends_ms: None, ..offered });
+                self.by_secret.insert(*cookie, Session { link_ends_ms: None, ..link_session });
             }
             SessionChange::End(secret) => {
                 self.by_secret.remove(secret).ok_or(Refusal::NothingToDo)?;

@@ -85,11 +85,11 @@ impl TestCluster {
         let mut spec = Spec::new(Cluster::new("test"));
         spec.cluster.fencing.max_fences = 3;
         let state = State { now_ms: 1_000_000, index: LogIndex(10), ..State::default() };
-        let mut world = Self { spec, state };
+        let mut cluster = Self { spec, state };
         for node in nodes {
-            world.add_node(node, NodeRole::Voter);
+            cluster.add_node(node, NodeRole::Voter);
         }
-        world
+        cluster
     }
 
     pub fn add_node(&mut self, name: &str, role: NodeRole) -> &mut Self {
@@ -101,7 +101,7 @@ impl TestCluster {
         };
         self.spec.nodes.insert(name.into(), node);
         self.spec.devices.insert(device, FencingDevice::new("fence_dummy"));
-        let state = NodeState {
+        let node_state = NodeState {
             membership: Membership::Online,
             joined_at: LogIndex(1),
             port: 7443,
@@ -109,12 +109,12 @@ impl TestCluster {
             listed: true,
             ..NodeState::new(&incarnation(name))
         };
-        self.state.nodes.insert(name.into(), state);
+        self.state.nodes.insert(name.into(), node_state);
         self.sync_document(name);
         self
     }
 
-    /// Copies the node's document from the spec into the state, as happens when a commit becomes the target.
+    /// Copies the node's `Node` manifest from the spec into the state, as happens when a commit becomes the target.
     pub fn sync_document(&mut self, name: &str) {
         let node = self.spec.nodes[name].clone();
         let devices = self.spec.devices.clone();
@@ -190,7 +190,8 @@ impl TestCluster {
         self.spec.clones.get_mut(name).unwrap()
     }
 
-    /// Adds an order `first then then`. Each end is `name` or `name.Promote`.
+    /// Adds an ordering constraint: `first` comes before `then`. Each is a resource name with an optional action, such
+    /// as `db.Promote`.
     pub fn add_order(&mut self, first: &str, then: &str) -> &mut Order {
         let name = format!("{first}-{then}");
         self.spec.orders.insert(name.clone(), Order::new(order_end(first), order_end(then)));
@@ -222,9 +223,9 @@ impl TestCluster {
     pub fn add_running(&mut self, keys: &[&str]) -> &mut Self {
         for key_text in keys {
             let key = claim_key(key_text);
-            let promotable =
+            let is_promotable =
                 self.spec.clone_of(&key.instance.resource).is_some_and(|(_, clone)| clone.promotable.is_some());
-            let role = if promotable { Role::Unpromoted } else { Role::Started };
+            let role = if is_promotable { Role::Unpromoted } else { Role::Started };
             self.add_claim(key_text, Phase::Running, role);
             self.add_assignment(key_text, role);
         }
@@ -304,15 +305,15 @@ impl TestCluster {
     }
 
     pub fn suspect(&mut self, node: &str) -> &mut Self {
-        let state = self.state.nodes.get_mut(node).unwrap();
-        state.membership = Membership::Suspect;
-        let boot = state.incarnation.boot.clone();
-        state.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
+        let node_state = self.state.nodes.get_mut(node).unwrap();
+        node_state.membership = Membership::Suspect;
+        let boot = node_state.incarnation.boot.clone();
+        node_state.suspicion = Some(Suspicion { number: 1, boot, since_ms: 0, reason: "silent".into() });
         self
     }
 
     pub fn add_fence_attempt(&mut self, node: &str, level: u32, executor: &str) -> &mut FenceAttempt {
-        let number = AttemptId(self.state.attempts.len() as u64 + 1);
+        let attempt_id = AttemptId(self.state.attempts.len() as u64 + 1);
         let attempt = FenceAttempt {
             node: node.into(),
             boot: self.state.nodes[node].incarnation.boot.clone(),
@@ -321,23 +322,23 @@ impl TestCluster {
             executor: incarnation(executor),
             executor_node: executor.into(),
             action: FencingAction::Reboot,
-            started_ms: self.state.now_ms - 1_000 + number.0,
+            started_ms: self.state.now_ms - 1_000 + attempt_id.0,
             deadline_ms: self.state.now_ms + 60_000,
             reason: String::new(),
             outcome: None,
             ended_ms: 0,
             switch_on: SwitchOnState::NotWanted,
         };
-        self.state.attempts.insert(number, attempt);
-        self.state.attempts.get_mut(&number).unwrap()
+        self.state.attempts.insert(attempt_id, attempt);
+        self.state.attempts.get_mut(&attempt_id).unwrap()
     }
 
     pub fn add_override(&mut self, scope: OverrideScope, kind: OverrideKind) -> &mut Override {
-        let number = OverrideId(self.state.overrides.len() as u64 + 1);
+        let override_id = OverrideId(self.state.overrides.len() as u64 + 1);
         let override_ =
             Override { scope, kind, by: "root".into(), reason: "a test".into(), since_ms: 0, expires_ms: None };
-        self.state.overrides.insert(number, override_);
-        self.state.overrides.get_mut(&number).unwrap()
+        self.state.overrides.insert(override_id, override_);
+        self.state.overrides.get_mut(&override_id).unwrap()
     }
 
     pub fn drain(&mut self, node: &str) -> &mut Self {

@@ -32,11 +32,11 @@ impl State {
     /// Stores where an instance is to run. Only a change of its node or role becomes an event.
     fn assign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId, placement: &AssignedPlacement) {
         let mut assignment = Assignment { to: placement.clone(), index: ctx.index, since_ms: ctx.at_ms };
-        if let Some(old) = self.assignment.get(instance)
-            && old.to.node == placement.node
-            && old.to.role == placement.role
+        if let Some(old_assignment) = self.assignment.get(instance)
+            && old_assignment.to.node == placement.node
+            && old_assignment.to.role == placement.role
         {
-            assignment.since_ms = old.since_ms;
+            assignment.since_ms = old_assignment.since_ms;
         } else {
             let text = format!("{instance} is to be {} on {}: {}", placement.role, placement.node, placement.reason);
             ctx.emit_event(EventKind::Assigned, Some(&placement.node), Some(instance), text);
@@ -46,13 +46,13 @@ impl State {
     }
 
     fn unassign(&mut self, ctx: &mut ApplyContext<'_>, instance: &InstanceId) {
-        if let Some(old) = self.assignment.remove(instance) {
-            let text = format!("{instance} is to stop on {}", old.to.node);
-            ctx.emit_event(EventKind::Assigned, Some(&old.to.node), Some(instance), text);
+        if let Some(old_assignment) = self.assignment.remove(instance) {
+            let text = format!("{instance} is to stop on {}", old_assignment.to.node);
+            ctx.emit_event(EventKind::Assigned, Some(&old_assignment.to.node), Some(instance), text);
         }
     }
 
-    /// Whether the instance of this key is assigned to its node.
+    /// Whether `key.instance` is assigned to `key.node`.
     pub(super) fn is_assigned(&self, key: &ClaimKey) -> bool {
         self.assignment.get(&key.instance).is_some_and(|assignment| assignment.to.node == key.node)
     }

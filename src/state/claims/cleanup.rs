@@ -6,9 +6,9 @@ use hafen_model::{NodeId, ResourceId};
 
 /// The records that one cleanup covers.
 struct CleanupScope<'a> {
-    /// None: all resources.
+    /// The resources to clean up. None means all resources.
     primitives: Option<Vec<ResourceId>>,
-    /// None: all nodes.
+    /// The node to clean up. None means all nodes.
     node: Option<&'a NodeId>,
 }
 
@@ -35,39 +35,44 @@ impl State {
             None => vec![name.clone()],
         });
         let scope = CleanupScope { primitives, node };
-        let records_before = self.history.len() + self.halted.len();
+        let record_count_before = self.history.len() + self.halted.len();
         self.history.retain(|key, _| !scope.covers(&key.instance.resource, &key.node));
-        // A halted resource was stopped on all nodes, so the cleanup of a single node does not end that.
+        // A halted resource was stopped on all nodes, so a cleanup of a single node must not let it start again.
         if node.is_none() {
             self.halted.retain(|name| !scope.covers_resource(name));
         }
-        let removed_count = records_before - self.history.len() - self.halted.len();
+        let removed_count = record_count_before - self.history.len() - self.halted.len();
         self.fenced_for_stop.retain(|name, _| !scope.covers_resource(name));
-        let count = removed_count + self.unblock_claims(&scope);
+        let cleaned_count = removed_count + self.unblock_claims(&scope);
         self.invalidate_file_reports(InvalidatedBy::Cleanup, |file_set, node| {
             scope.covers(&file_set.name().into(), node)
         });
         // Probe again: the operator may have repaired the service.
         self.probes.retain(|key, _| !scope.covers(&key.resource, &key.node));
         let subject = resource.map_or("everything", ResourceId::as_str);
-        ctx.emit_event(EventKind::Cleanup, node, None, format!("{actor}: cleaned up {subject} ({count} records)"));
+        ctx.emit_event(
+            EventKind::Cleanup,
+            node,
+            None,
+            format!("{actor}: cleaned up {subject} ({cleaned_count} records)"),
+        );
         Ok(())
     }
 
-    /// Lets the owners of failed claims try again. Returns the number of these claims.
+    /// Unblocks the failed claims in the scope, so that their nodes try again. Returns the number of these claims.
     fn unblock_claims(&mut self, scope: &CleanupScope<'_>) -> usize {
-        let mut count = 0;
+        let mut unblocked_count = 0;
         for (key, claim) in &mut self.claims {
             if let Some(failure) = &mut claim.failure
                 && scope.covers(&key.instance.resource, &key.node)
             {
                 failure.blocked = false;
-                // The owner of the claim tries again, so its node need not be fenced. An attempt that is already open
-                // continues.
+                // The node tries the operation again, so it need not be fenced. But a fencing attempt that has already
+                // begun continues.
                 failure.fence &= self.attempts.values().any(|attempt| attempt.is_open_against(&key.node));
-                count += 1;
+                unblocked_count += 1;
             }
         }
-        count
+        unblocked_count
     }
 }

@@ -4,9 +4,8 @@ use crate::OpReport;
 use hafen_model::{ActionKind, ExecStatus};
 use serde::{Deserialize, Serialize};
 
-/// The pause after a failed start or move, before the same node is tried again: 10 s, doubled after each further
-/// failure, at most 10 minutes. Pacemaker does not try again by itself in this case, and its users write scripts for
-/// that.
+/// The shortest pause before a failed start or move is tried again on the same node. The pause doubles after each
+/// further failure, up to [`MAX_RETRY_MS`]. Pacemaker does not retry by itself in this case.
 const MIN_RETRY_MS: u64 = 10_000;
 const MAX_RETRY_MS: u64 = 600_000;
 
@@ -49,13 +48,14 @@ impl OpRecord {
         self.ban_after_failed_start(now_ms);
     }
 
-    /// Bans the node after a failed migration to it. The pause doubles if the previous ban had the same cause.
+    /// Bans the instance from this node after a migration to the node failed. The ban lasts twice as long as the
+    /// previous one if that was caused by a migration too.
     pub(super) fn ban_after_failed_migration(&mut self, now_ms: u64, text: &str) {
         let previous_pause_ms =
             if self.is_migration_ban() { self.retry_ms.saturating_sub(self.last_failure_ms) } else { 0 };
         let pause_ms = previous_pause_ms.saturating_mul(2).clamp(MIN_RETRY_MS, MAX_RETRY_MS);
         self.last_action = ActionKind::MigrateTo;
-        // Repeated failures of a move count as one, because they are no reason against a normal start there.
+        // Repeated failed migrations count as one failure, because a normal start on this node may still work.
         self.fail_count = self.fail_count.max(1);
         self.last_failure_ms = now_ms;
         text.clone_into(&mut self.last_failure);
@@ -63,7 +63,8 @@ impl OpRecord {
         self.retry_ms = now_ms.saturating_add(pause_ms);
     }
 
-    /// The node is banned only because a live migration to it failed. That is no reason to leave the resource stopped.
+    /// Whether the node is banned only because a live migration to it failed. Such a ban is no reason to leave the
+    /// resource stopped.
     pub fn is_migration_ban(&self) -> bool {
         self.start_failed && matches!(self.last_action, ActionKind::MigrateTo | ActionKind::Stop)
     }
@@ -75,7 +76,7 @@ impl OpRecord {
         self.retry_ms = now_ms.saturating_add(backoff_ms.min(MAX_RETRY_MS));
     }
 
-    /// A record of which only the last operation is known.
+    /// Creates a record with this last operation and no failures.
     pub fn new(last_action: ActionKind, last_status: ExecStatus) -> Self {
         Self {
             last_action,

@@ -38,7 +38,7 @@ impl ClaimLimits {
     }
 }
 
-/// A number of claims, compared with the limit for it. Refusals and alarms store its text.
+/// A count of claims together with the limit that applies to it. Refusals and alarms show it through `Display`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LimitUsage<'a> {
     Total { count: u32, max: u32 },
@@ -59,20 +59,24 @@ impl fmt::Display for LimitUsage<'_> {
 }
 
 impl State {
-    /// The limits of a resource. They come from git. But if an instance still runs that was started as another kind (no
-    /// clone, clone, promotable clone), its old limits count too, and the stricter ones win.
+    /// The claim limits of a resource, from its definition in the target. A commit may have changed the kind of the
+    /// resource (plain, clone or promotable clone). While an instance of the old kind still runs, the old limits apply
+    /// too, and the stricter value wins.
     pub fn limits(&self, resource: &ResourceId) -> Option<ClaimLimits> {
-        let current = self.current_definition(resource).map(|(_, definition)| definition);
-        // Nodes with older versions always count the limits of the running definitions too.
+        let target_definition = self.current_definition(resource).map(|(_, definition)| definition);
+        // Older hafen versions always apply the limits with which the running instances were started, too.
         let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
-        let mut limits = current.map(|definition| ClaimLimits::from_definition(definition));
+        let mut limits = target_definition.map(|definition| ClaimLimits::from_definition(definition));
         for (_, claim) in self.claims_of(resource) {
-            let Some(pinned) = self.definitions.get(&claim.definition) else { continue };
-            if prefers_git_limits && current.is_some_and(|current| is_same_kind(current, pinned)) {
+            let Some(claimed_definition) = self.definitions.get(&claim.definition) else { continue };
+            if prefers_git_limits
+                && target_definition
+                    .is_some_and(|target_definition| is_same_kind(target_definition, claimed_definition))
+            {
                 continue;
             }
-            let pinned_limits = ClaimLimits::from_definition(pinned);
-            limits = Some(limits.unwrap_or(pinned_limits).strictest(pinned_limits));
+            let claimed_limits = ClaimLimits::from_definition(claimed_definition);
+            limits = Some(limits.unwrap_or(claimed_limits).strictest(claimed_limits));
         }
         limits
     }
@@ -92,14 +96,14 @@ impl State {
                 promoted_nodes.push(&key.node);
             }
         }
-        if let Some((node, count)) = first_node_above(&claimed_nodes, limits.per_node) {
+        if let Some((node, count)) = first_node_over_limit(&claimed_nodes, limits.per_node) {
             return Some(LimitUsage::PerNode { node, count, max: limits.per_node });
         }
         let count = promoted_nodes.len() as u32;
         if count > limits.promoted {
             return Some(LimitUsage::Promoted { count, max: limits.promoted });
         }
-        let (node, count) = first_node_above(&promoted_nodes, limits.promoted_per_node)?;
+        let (node, count) = first_node_over_limit(&promoted_nodes, limits.promoted_per_node)?;
         Some(LimitUsage::PromotedPerNode { node, count, max: limits.promoted_per_node })
     }
 
@@ -117,14 +121,14 @@ impl State {
         };
         let mut total_claims = 0;
         let mut claims_on_node = 0;
-        for (other, _) in self.claims_of(resource) {
-            // A clone's instance number may have only one claim: a second one would run the same instance twice.
-            if other.instance == key.instance {
-                let limit = format!("{} is claimed by {}", key.instance, other.node);
+        for (other_key, _) in self.claims_of(resource) {
+            // Each replica of a clone may have only one claim: a second claim would run the same replica twice.
+            if other_key.instance == key.instance {
+                let limit = format!("{} is claimed by {}", key.instance, other_key.node);
                 return Err(Refusal::LimitReached { resource: resource.clone(), limit });
             }
             total_claims += 1;
-            if other.node == key.node {
+            if other_key.node == key.node {
                 claims_on_node += 1;
             }
         }
@@ -139,13 +143,14 @@ impl State {
     }
 }
 
-/// Whether both are plain resources, both are clones without roles, or both are promotable clones.
+/// Whether two definitions are of the same kind: both plain resources, both non-promotable clones, or both promotable
+/// clones.
 pub(crate) fn is_same_kind(left: &InstanceDefinition, right: &InstanceDefinition) -> bool {
     left.clone.is_some() == right.clone.is_some() && is_promotable(left) == is_promotable(right)
 }
 
 /// The first node that occurs more than `max` times, and how often it occurs.
-fn first_node_above<'a>(nodes: &[&'a NodeId], max: u32) -> Option<(&'a NodeId, u32)> {
+fn first_node_over_limit<'a>(nodes: &[&'a NodeId], max: u32) -> Option<(&'a NodeId, u32)> {
     for node in nodes {
         let count = nodes.iter().filter(|other| *other == node).count() as u32;
         if count > max {

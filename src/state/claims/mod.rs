@@ -39,14 +39,14 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         key: &ClaimKey,
         incarnation: &Incarnation,
-        assignment: LogIndex,
+        assignment_index: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         self.check_online(&key.node, incarnation)?;
         if self.claims.contains_key(key) {
             return Err(Refusal::AlreadyClaimed { key: key.clone() });
         }
-        let assigned = self.check_assigned(key, assignment)?;
+        let placement = self.check_assigned(key, assignment_index)?;
         let Some((digest, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
@@ -63,11 +63,15 @@ impl State {
         if self.spec().is_some_and(|spec| self.has_diverged(spec, resource, &key.node)) {
             return Err(Refusal::NotAllowed { reason: format!("{key} may have writes that the primary lacks") });
         }
-        self.check_preconditions(&assigned.after)?;
+        self.check_preconditions(&placement.after)?;
         self.check_notified(ActionKind::Start, key)?;
 
-        let dependencies =
-            assigned.after.iter().chain(&assigned.after_promote).map(|condition| condition.instance.clone()).collect();
+        let dependencies = placement
+            .after
+            .iter()
+            .chain(&placement.after_promote)
+            .map(|condition| condition.instance.clone())
+            .collect();
         let epoch = self.next_epoch();
         let claim = Claim {
             incarnation: incarnation.clone(),
@@ -83,8 +87,8 @@ impl State {
             failure: None,
         };
         self.claims.insert(key.clone(), claim);
-        // `check_capacity` counted before the claim was inserted, and this counts afterwards. If they disagree, the
-        // claim is taken back.
+        // Check the limits a second time, now with the new claim. If `check_capacity` above missed a violation, the
+        // claim is removed again.
         if let Some(usage) = self.exceeded_limit(resource)
             && !planted(Planted::GrantedPastLimit)
         {
@@ -98,7 +102,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a claim unless this entry assigned the instance to its node, and that assignment still holds.
+    /// Refuses a claim unless the instance is currently assigned to the claiming node, by the log entry at `index`.
     fn check_assigned(&self, key: &ClaimKey, index: LogIndex) -> Result<&AssignedPlacement, Refusal> {
         let Some(assignment) = self.assignment.get(&key.instance) else {
             return Err(Refusal::NotAssigned { key: key.clone() });
@@ -130,22 +134,26 @@ impl State {
         Ok(())
     }
 
-    /// A renamed resource must wait until the claims under its old name are gone: both may use the same files or
-    /// address.
-    fn check_not_renamed(&self, key: &ClaimKey, new: &InstanceDefinition) -> Result<(), Refusal> {
-        for (other, claim) in &self.claims {
-            if self.is_under_previous_name(other, claim, new) {
-                let reason = format!("{} is the same service as {other}, which still has a claim", key.instance);
+    /// Refuses a claim on a renamed resource until all claims under its old name are gone. The old and the new instance
+    /// could use the same files or IP address.
+    fn check_not_renamed(&self, key: &ClaimKey, new_definition: &InstanceDefinition) -> Result<(), Refusal> {
+        for (other_key, claim) in &self.claims {
+            if self.is_under_previous_name(other_key, claim, new_definition) {
+                let reason = format!("{} is the same service as {other_key}, which still has a claim", key.instance);
                 return Err(Refusal::NotAllowed { reason });
             }
         }
         Ok(())
     }
 
-    /// Whether this claim is for the same service as a definition, under a name that the target no longer has.
+    /// Whether `claim` is for the service that `definition` describes, but under an old name that the target no longer
+    /// has.
     fn is_under_previous_name(&self, key: &ClaimKey, claim: &Claim, definition: &InstanceDefinition) -> bool {
         !self.current_definitions.contains_key(&key.instance.resource)
-            && self.definitions.get(&claim.definition).is_some_and(|pinned| self.is_same_service(pinned, definition))
+            && self
+                .definitions
+                .get(&claim.definition)
+                .is_some_and(|claimed_definition| self.is_same_service(claimed_definition, definition))
     }
 
     pub(super) fn check_preconditions(&self, conditions: &[Precondition]) -> Result<(), Refusal> {
@@ -167,15 +175,17 @@ impl State {
         });
         match condition.phase {
             PreconditionPhase::Running => claims.any(|(_, claim)| claim.is_running()),
-            PreconditionPhase::Promoted => claims.any(|(_, claim)| claim.role == Role::Promoted && claim.is_steady()),
+            PreconditionPhase::Promoted => {
+                claims.any(|(_, claim)| claim.role == Role::Promoted && claim.is_running_and_idle())
+            }
             PreconditionPhase::Gone => claims.next().is_none(),
             PreconditionPhase::NotPromoted => claims.all(|(_, claim)| !claim.may_be_promoted()),
         }
     }
 
-    /// Refuses to stop or demote a claim if the node decided that from an old state. `seen_index` is the entry that the
-    /// node knew. Since then the claim itself may have changed (a reload has begun), there may be a new target, or a
-    /// service that needs this one may have been granted or promoted.
+    /// Refuses a stop or demotion that the node decided on an outdated state. `seen_index` is the last log entry that
+    /// the node had applied. The decision is outdated if, since then, the claim has changed, there is a new target, or
+    /// a dependent service was granted a claim or promoted.
     pub(super) fn check_stop_is_current(
         &self,
         key: &ClaimKey,
@@ -194,10 +204,11 @@ impl State {
         Ok(())
     }
 
-    /// Whether an instance that needs this one was granted after the entry `seen_index`, or began its promotion then.
+    /// Whether an instance that depends on `key.instance` got its claim, or began its promotion, after the log entry
+    /// `seen_index`.
     fn has_new_dependent(&self, key: &ClaimKey, seen_index: LogIndex) -> bool {
-        for (other, claim) in &self.claims {
-            if other == key {
+        for (other_key, claim) in &self.claims {
+            if other_key == key {
                 continue;
             }
             if claim.granted_at > seen_index && claim.after.contains(&key.instance) {
@@ -205,7 +216,7 @@ impl State {
             }
             if claim.phase == Phase::Promoting
                 && claim.changed_at > seen_index
-                && let Some(assignment) = self.assignment.get(&other.instance)
+                && let Some(assignment) = self.assignment.get(&other_key.instance)
                 && assignment.to.after_promote.iter().any(|condition| condition.instance == key.instance)
             {
                 return true;
@@ -223,10 +234,10 @@ impl State {
         next_phase: Phase,
     ) -> Result<(), Refusal> {
         if next_phase == Phase::Reloading {
-            self.check_owner(key, epoch, incarnation)?;
+            self.check_claim_holder(key, epoch, incarnation)?;
             self.begin_reload(key)?;
         }
-        let claim = self.check_owner(key, epoch, incarnation)?;
+        let claim = self.check_claim_holder(key, epoch, incarnation)?;
         match next_phase {
             Phase::Stopping | Phase::Reloading => {}
             Phase::Demoting if claim.may_be_promoted() && claim.phase != Phase::Stopping => {}
@@ -253,7 +264,7 @@ impl State {
         }
         claim.phase = next_phase;
         claim.changed_at = ctx.index;
-        // The service is down from here on. `durations` measures the stop from this time.
+        // The service counts as down from now on. The duration of the stop is measured from this time.
         if next_phase == Phase::Stopping
             && previous_claim.phase != Phase::Stopping
             && self.feature_level >= reload::RELOAD_LEVEL
@@ -273,7 +284,7 @@ impl State {
 
     /// Refuses a promotion unless the instance runs well, is assigned that role and has the newest data.
     fn check_promotable(&self, key: &ClaimKey, claim: &Claim) -> Result<(), Refusal> {
-        if !claim.is_steady() || claim.role != Role::Unpromoted {
+        if !claim.is_running_and_idle() || claim.role != Role::Unpromoted {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
         self.check_online(&key.node, &claim.incarnation)?;
@@ -302,7 +313,7 @@ impl State {
         epoch: Epoch,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
-        let claim = self.check_owner(key, epoch, incarnation)?.clone();
+        let claim = self.check_claim_holder(key, epoch, incarnation)?.clone();
         if claim.phase != Phase::Stopping {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
@@ -334,8 +345,9 @@ impl State {
         self.last_epoch
     }
 
-    /// Refuses a command unless it names the current epoch of a claim and comes from the daemon that owns the claim.
-    pub(super) fn check_owner(
+    /// Refuses a command unless it names the claim's current epoch (its unique number) and comes from the daemon that
+    /// holds the claim.
+    pub(super) fn check_claim_holder(
         &self,
         key: &ClaimKey,
         epoch: Epoch,

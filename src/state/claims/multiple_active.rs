@@ -1,14 +1,14 @@
 //! `multipleActive: StopOnly`: remembers resources that were stopped because they ran more than once.
 //!
-//! A probe finds one copy too many → the resource is in `State::halted` → `plan` runs it nowhere → `hafen cleanup` of
-//! the resource on all nodes ends that.
+//! If a probe finds a second instance of such a resource, the resource is added to `State::halted`. The planner then
+//! runs it nowhere, until an operator runs `hafen cleanup` for the resource on all nodes.
 
 use crate::apply::ApplyContext;
 use crate::{EventKind, Phase, State};
 use hafen_model::{MultipleActive, ResourceId};
 
-/// From this feature level on, `State::halted` is used.
-const HALT_LEVEL: u32 = 2;
+/// From this feature level on, a resource with `multipleActive: StopOnly` stays stopped after it ran more than once.
+const STOP_ONLY_LEVEL: u32 = 2;
 
 impl State {
     /// If the resource runs more than once and has `multipleActive: StopOnly`, it is stopped until an operator cleans
@@ -17,7 +17,7 @@ impl State {
         let Some((_, definition)) = self.current_definition(resource) else { return };
         let is_stop_only =
             definition.clone.is_none() && definition.resource.multiple_active == MultipleActive::StopOnly;
-        if !is_stop_only || self.feature_level < HALT_LEVEL {
+        if !is_stop_only || self.feature_level < STOP_ONLY_LEVEL {
             return;
         }
         let active_claims =

@@ -1,19 +1,19 @@
-//! Notices: which copies of a clone with `notify: true` must be notified of an operation, and which have answered.
+//! Notices: which replicas of a clone with `notify: true` must be notified of an operation, and which have answered.
 //!
-//! The owner of a step announces it (`Announce`) → every active copy answers (`Notified`) → the operation runs → every
-//! active copy answers again → the notice is deleted. After every accepted command, [`State::update_notices`] compares
-//! the notices with the claims. So nothing else has to tell this module when a claim changes or ends.
+//! A node announces an operation (`Announce`), and every active replica answers (`Notified`). Then the operation runs,
+//! every active replica answers again, and the notice is deleted. After every accepted command,
+//! [`State::update_notices`] compares the notices with the claims. So nothing else has to tell this module when a claim
+//! changes or ends.
 //!
 //! Invariants:
-//! - a copy that cannot answer any more is not waited for: it is stopped, failed or in maintenance, or its node is not
-//!   online;
+//! - nobody waits for a replica that cannot answer: it is stopped, failed or in maintenance, or its node is not online;
 //! - a notice is deleted when all its operations have failed, were withdrawn or lost their claim;
-//! - a start and a promotion do not overlap, because a copy that starts cannot learn which one is promoted. The first
-//!   that begins goes on, and the other is announced again after it;
+//! - a start and a promotion do not overlap, because a starting replica cannot learn which replica is promoted. The
+//!   operation that begins first continues, and the other one is announced again afterwards;
 //! - clones without `notify` never cause a command.
 //!
-//! Deliberately absent: safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion waits,
-//! and only for copies on nodes that are online.
+//! Notices play no part in safety. Nothing that ends a claim ever waits for a notice. Only a start or a promotion
+//! waits, and only for replicas on nodes that are online.
 
 use super::MAX_TEXT_CHARS;
 use crate::apply::{ApplyContext, truncate};
@@ -26,44 +26,49 @@ use hafen_model::{
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// From this feature level on, operations are announced.
+/// From this feature level on, the replicas of a clone with `notify` are notified before and after operations.
 pub const NOTICES_LEVEL: u32 = 2;
-/// The most operations in one announcement, and in its list of planned operations. No clone has nearly as many copies,
-/// and an entry with this many is still well below its size limit.
+/// The maximum number of operations in one [`Announcement`], and in its list of planned operations. No clone has nearly
+/// as many replicas, and a log entry with this many is still well below its size limit.
 const MAX_ANNOUNCED_OPERATIONS: usize = 1_000;
 
-/// Operations of one kind on copies of one resource. All active copies are notified of them.
+/// A pending notification about starts, stops, promotions or demotions of replicas of one clone. All active replicas
+/// receive it before and after the operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Notice {
     pub resource: ResourceId,
     /// Start, Stop, Promote or Demote.
     pub operation: ActionKind,
     pub stage: NoticeStage,
+    /// The instances on which the operation runs, each with its progress.
     pub members: BTreeMap<ClaimKey, NoticeProgress>,
-    /// The copies that have not answered yet, with the epochs of their claims.
+    /// The replicas that have not confirmed the notification yet, with the epochs of their claims.
     #[serde(rename = "owed")]
     pub awaited_answers: BTreeMap<ClaimKey, Epoch>,
+    /// The lists of replicas and nodes that agents receive with the notification.
     pub copies: NotifyInstances,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoticeStage {
-    /// The operation waits until all copies have answered.
+    /// The operation waits until all replicas have confirmed the pre-notification.
     Before,
-    /// All copies have answered. The operation may begin, or has begun.
+    /// All replicas have confirmed the pre-notification. The operation may begin, or has begun.
     Doing,
+    /// The operation has ended, and the replicas receive the post-notification.
     After,
 }
 
 /// The progress of one announced operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum NoticeProgress {
-    /// The epoch of the claim for the operation. None: a start that has no claim yet.
+    /// The operation has not finished. The value is the epoch of its claim, or None for a start that has no claim yet.
     Pending(Option<Epoch>),
     Done,
 }
 
-/// The announcement of operations by the node that performs at least one of them.
+/// A node's request to notify the replicas of a clone about upcoming operations. The node itself performs at least one
+/// of the operations.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Announcement {
     pub node: NodeId,
@@ -71,11 +76,11 @@ pub struct Announcement {
     pub resource: ResourceId,
     pub operation: ActionKind,
     pub keys: Vec<ClaimKey>,
-    /// All operations that are planned for copies of this resource, including the announced ones.
+    /// All operations that are planned for replicas of this resource, including the announced ones.
     pub planned: Vec<(ActionKind, ClaimKey)>,
 }
 
-/// The answer of one copy to a notice.
+/// The result of running the agent's `notify` action on one replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NoticeAnswer {
     pub notice: Epoch,
@@ -89,7 +94,7 @@ pub struct NoticeAnswer {
 }
 
 impl NoticeStage {
-    /// Which notification copies receive in this stage. None: no notification.
+    /// Which notification (pre or post) the replicas receive in this stage, if any.
     pub fn moment(self) -> Option<NotifyPhase> {
         match self {
             Self::Before => Some(NotifyPhase::Before),
@@ -100,21 +105,24 @@ impl NoticeStage {
 }
 
 impl State {
-    /// Whether operations on copies of this resource are announced.
+    /// Whether this resource is a clone with `notify`, in the target or in the definition of one of its claims.
     pub fn has_notify(&self, resource: &ResourceId) -> bool {
         if self.feature_level < NOTICES_LEVEL {
             return false;
         }
-        let pinned = self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
-        let current = self.current_definition(resource).map(|(_, definition)| definition);
-        pinned.chain(current).any(|definition| definition.clone.as_ref().is_some_and(|clone| clone.notify))
+        let claimed_definitions =
+            self.claims_of(resource).filter_map(|(_, claim)| self.definitions.get(&claim.definition));
+        let target_definition = self.current_definition(resource).map(|(_, definition)| definition);
+        claimed_definitions
+            .chain(target_definition)
+            .any(|definition| definition.clone.as_ref().is_some_and(|clone| clone.notify))
     }
 
     /// The notice that announced an operation, as long as the operation is not over.
     pub fn notice_of(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &Notice)> {
-        for (number, notice) in &self.notices {
+        for (notice_id, notice) in &self.notices {
             if notice.operation == operation && matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
-                return Some((*number, notice));
+                return Some((*notice_id, notice));
             }
         }
         None
@@ -167,10 +175,10 @@ impl State {
                 reason: format!("the {operation} waits for another copy of {resource}"),
             });
         }
-        let number = self.next_epoch();
-        let names: Vec<String> = members.keys().map(ToString::to_string).collect();
+        let notice_id = self.next_epoch();
+        let member_names: Vec<String> = members.keys().map(ToString::to_string).collect();
         let awaited_answers = self.notice_recipients(resource);
-        let text = format!("{operation} of {} announced to {} copies", names.join(", "), awaited_answers.len());
+        let text = format!("{operation} of {} announced to {} copies", member_names.join(", "), awaited_answers.len());
         let notice = Notice {
             resource: resource.clone(),
             operation: *operation,
@@ -179,13 +187,13 @@ impl State {
             awaited_answers,
             copies: self.notification_lists(resource, planned),
         };
-        self.notices.insert(number, notice);
+        self.notices.insert(notice_id, notice);
         ctx.emit_event(EventKind::Announced, None, None, text);
         Ok(())
     }
 
-    /// Whether an operation fits what is assigned and claimed, and is not announced yet. This bounds the number of
-    /// notices.
+    /// Whether an operation may be announced: it matches the assignment and the claims, and has no notice yet. This
+    /// check bounds the number of notices.
     fn may_announce(&self, operation: ActionKind, key: &ClaimKey) -> bool {
         if self.notice_of(operation, key).is_some() {
             return false;
@@ -198,8 +206,9 @@ impl State {
         operation != ActionKind::Start && !is_under_way
     }
 
-    /// Tells the other copies that these went down with their node: they count as demoted, then as stopped. Only then
-    /// does a replica of MariaDB apply what it has received. Call it before their claims end.
+    /// Notifies the remaining replicas that the instances of `lost_claims` went down with their node. They are reported
+    /// as demoted, then as stopped. A MariaDB replica needs this notification to apply the writes that it has received.
+    /// Call this before the lost claims are removed.
     pub(crate) fn announce_loss(&mut self, lost_claims: &[ClaimKey]) {
         for key in lost_claims {
             let resource = &key.instance.resource;
@@ -212,7 +221,7 @@ impl State {
             }
             planned.push((ActionKind::Stop, key.clone()));
             for &(operation, _) in &planned {
-                // If the stop was announced, its own notice tells the other copies when the claim ends.
+                // An announced stop already has a notice, which notifies the other replicas when the claim ends.
                 if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
                     continue;
                 }
@@ -224,15 +233,15 @@ impl State {
                     awaited_answers: self.notice_recipients(resource),
                     copies: self.notification_lists(resource, &planned),
                 };
-                let number = self.next_epoch();
-                self.notices.insert(number, notice);
+                let notice_id = self.next_epoch();
+                self.notices.insert(notice_id, notice);
             }
         }
     }
 
     pub(crate) fn apply_notified(&mut self, ctx: &mut ApplyContext<'_>, answer: &NoticeAnswer) -> Result<(), Refusal> {
         let NoticeAnswer { notice, stage, key, epoch, incarnation, status, text } = answer;
-        self.check_owner(key, *epoch, incarnation)?;
+        self.check_claim_holder(key, *epoch, incarnation)?;
         let open_notice = self.notices.get_mut(notice).ok_or(Refusal::NothingToDo)?;
         if open_notice.stage != *stage || open_notice.awaited_answers.get(key) != Some(epoch) {
             return Err(Refusal::NothingToDo);
@@ -256,12 +265,12 @@ impl State {
     /// Removes an announced operation that will not take place.
     pub(crate) fn apply_withdraw(
         &mut self,
-        number: Epoch,
+        notice_id: Epoch,
         key: &ClaimKey,
         incarnation: &Incarnation,
     ) -> Result<(), Refusal> {
         self.check_incarnation(&key.node, incarnation)?;
-        let notice = self.notices.get_mut(&number).ok_or(Refusal::NothingToDo)?;
+        let notice = self.notices.get_mut(&notice_id).ok_or(Refusal::NothingToDo)?;
         if !matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
             return Err(Refusal::NothingToDo);
         }
@@ -280,27 +289,27 @@ impl State {
         self.notices = notices;
     }
 
-    /// Updates one notice. False: the notice is over.
+    /// Updates one notice from the claims. Returns false if the notice is finished and can be deleted.
     fn update_notice(&self, notice: &mut Notice) -> bool {
         let operation = notice.operation;
-        // No copy is notified during a maintenance, so a start or promotion is announced again after it.
+        // No replica is notified during a maintenance, so a start or promotion must be announced again afterwards.
         let is_start_or_promote = matches!(operation, ActionKind::Start | ActionKind::Promote);
         let is_awaiting_answers =
             is_start_or_promote && notice.stage == NoticeStage::Before && self.feature_level >= SECTIONS_LEVEL;
-        notice.members.retain(|key, member| {
-            let NoticeProgress::Pending(epoch) = *member else { return true };
+        notice.members.retain(|key, member_progress| {
+            let NoticeProgress::Pending(epoch) = *member_progress else { return true };
             if (is_awaiting_answers && self.is_claim_unmanaged(key)) || self.has_conflicting_operation(operation, key) {
                 return false;
             }
             let Some(progress) = self.operation_progress(operation, key, epoch) else { return false };
-            *member = progress;
+            *member_progress = progress;
             true
         });
         notice.awaited_answers.retain(|key, epoch| self.can_be_notified(key, *epoch));
         if notice.members.is_empty() {
             return false;
         }
-        let is_done = notice.members.values().all(|member| *member == NoticeProgress::Done);
+        let is_done = notice.members.values().all(|member_progress| *member_progress == NoticeProgress::Done);
         match notice.stage {
             NoticeStage::Before | NoticeStage::Doing if is_done => {
                 notice.stage = NoticeStage::After;
@@ -312,7 +321,8 @@ impl State {
         notice.stage != NoticeStage::After || !notice.awaited_answers.is_empty()
     }
 
-    /// Whether a start has not begun while another copy is being promoted, or a promotion while another copy starts.
+    /// Whether an operation that has not begun must wait for another replica. A start waits for a promotion in
+    /// progress, and a promotion waits for a start in progress.
     fn has_conflicting_operation(&self, operation: ActionKind, key: &ClaimKey) -> bool {
         let conflicting_phase = match (operation, self.claims.get(key)) {
             (ActionKind::Start, None) => Phase::Promoting,
@@ -324,11 +334,11 @@ impl State {
         if self.feature_level < SECTIONS_LEVEL {
             return false;
         }
-        self.claims_of(&key.instance.resource).any(|(other, claim)| {
+        self.claims_of(&key.instance.resource).any(|(other_key, claim)| {
             claim.phase == conflicting_phase
                 && claim.failure.is_none()
-                && self.is_online(&other.node)
-                && !self.is_claim_unmanaged(other)
+                && self.is_online(&other_key.node)
+                && !self.is_claim_unmanaged(other_key)
         })
     }
 
@@ -368,13 +378,13 @@ impl State {
         }
     }
 
-    /// The copies that must be notified at this moment.
+    /// The replicas that must be notified at this moment, with the epochs of their claims.
     fn notice_recipients(&self, resource: &ResourceId) -> BTreeMap<ClaimKey, Epoch> {
         let claims = self.claims_of(resource).map(|(key, claim)| (key.clone(), claim.epoch));
         claims.filter(|(key, epoch)| self.can_be_notified(key, *epoch)).collect()
     }
 
-    /// Whether this copy can answer a notification.
+    /// Whether the replica with this claim and epoch can answer a notification.
     fn can_be_notified(&self, key: &ClaimKey, epoch: Epoch) -> bool {
         let is_active = self.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.is_running());
         is_active && self.is_online(&key.node) && !self.is_claim_unmanaged(key)
@@ -384,7 +394,7 @@ impl State {
         self.is_unmanaged_on(&key.instance.resource, &key.node)
     }
 
-    /// The lists of copies and nodes that agents receive with a notification.
+    /// The lists of replicas and nodes that agents receive with a notification.
     fn notification_lists(&self, resource: &ResourceId, planned: &[(ActionKind, ClaimKey)]) -> NotifyInstances {
         let mut lists = NotifyInstances::default();
         for (operation, key) in planned {

@@ -1,8 +1,8 @@
-//! Probes: what a node finds when it looks for a resource on which it has no claim.
+//! Probes: what a node finds when it checks for a resource on which it has no claim.
 //!
-//! Input: the result of a probe. Output: the stored reading. A resource that was found running gets a claim of its own.
+//! The result of each probe is stored. If the resource was found running, the node gets a claim on it.
 //!
-//! Invariant: a result is refused if the probe began before the node joined, or before the stored reading was recorded.
+//! Invariant: a result is refused if the probe began before the node joined, or before the stored result was recorded.
 
 use super::{MAX_TEXT_CHARS, is_promotable};
 use crate::apply::{ApplyContext, truncate};
@@ -15,8 +15,9 @@ use std::sync::Arc;
 impl State {
     pub(crate) fn apply_probe(&mut self, ctx: &mut ApplyContext<'_>, report: &ProbeReport) -> Result<(), Refusal> {
         let node = self.check_incarnation(&report.node, &report.incarnation)?;
-        // A node repeats a report whose answer was lost. Refuse a report from before the node joined, from before the
-        // service may have been moved by hand, and any from a boot whose disk went back in time.
+        // A report can arrive late, because a node repeats it if the reply was lost. Refuse it if the probe began
+        // before the node joined, or before somebody may have moved the service by hand. Also refuse all reports of a
+        // node whose disk lost data or was restored from a backup.
         let predates_reprobe = self.reprobe_since.get(&report.resource).is_some_and(|since| report.began < *since);
         if report.began < node.joined_at
             || predates_reprobe
@@ -28,7 +29,8 @@ impl State {
             return Err(Refusal::UnknownResource { resource: report.resource.clone() });
         };
         let definition = Arc::clone(definition);
-        if definition.resource.identity_digest() != report.identity || self.is_of_claimed_instance(report, &definition)
+        if definition.resource.identity_digest() != report.identity
+            || self.is_probe_of_claimed_service(report, &definition)
         {
             return Err(Refusal::StaleObservation);
         }
@@ -49,7 +51,7 @@ impl State {
     }
 
     /// Whether the probed service has a claim on that node, under its own name or under a previous one.
-    fn is_of_claimed_instance(&self, report: &ProbeReport, definition: &InstanceDefinition) -> bool {
+    fn is_probe_of_claimed_service(&self, report: &ProbeReport, definition: &InstanceDefinition) -> bool {
         if self.claim_on(&report.resource, &report.node).is_some() {
             return true;
         }
@@ -78,7 +80,7 @@ impl State {
             Role::Unpromoted
         };
         let instance = match definition.clone {
-            Some(_) => self.number_found_instance(report),
+            Some(_) => self.id_for_found_replica(report),
             None => InstanceId::plain(report.resource.clone()),
         };
         let key = ClaimKey { instance, node: report.node.clone() };
@@ -100,26 +102,29 @@ impl State {
         if has_failed {
             claim.failure = Some(ClaimFailure::new(ActionKind::Probe, FailureKind::Failed, ctx.at_ms, text));
         } else {
-            self.record_taken_over(&report.resource);
+            self.record_found_resource(&report.resource);
         }
         self.claims.insert(key, claim);
         self.record_found_guest(ctx, &report.resource);
         self.halt_if_multiple_active(ctx, &report.resource);
     }
 
-    /// The instance of a clone that a probe has found: the one that is assigned to this node, or else the one with the
-    /// lowest number that has no claim.
-    fn number_found_instance(&self, report: &ProbeReport) -> InstanceId {
-        let claimed: Vec<&InstanceId> = self.claims_of(&report.resource).map(|(key, _)| &key.instance).collect();
+    /// Chooses the instance id for a replica that a probe has found. It is the unclaimed instance that is assigned to
+    /// the node, or else the unclaimed instance with the lowest number.
+    fn id_for_found_replica(&self, report: &ProbeReport) -> InstanceId {
+        let claimed_instances: Vec<&InstanceId> =
+            self.claims_of(&report.resource).map(|(key, _)| &key.instance).collect();
         for (instance, assignment) in &self.assignment {
-            if instance.resource == report.resource && assignment.to.node == report.node && !claimed.contains(&instance)
+            if instance.resource == report.resource
+                && assignment.to.node == report.node
+                && !claimed_instances.contains(&instance)
             {
                 return instance.clone();
             }
         }
-        (0..=claimed.len() as u32)
+        (0..=claimed_instances.len() as u32)
             .map(|number| InstanceId::numbered(report.resource.clone(), number))
-            .find(|instance| !claimed.contains(&instance))
+            .find(|instance| !claimed_instances.contains(&instance))
             .expect("there is one more number than there are claims")
     }
 }

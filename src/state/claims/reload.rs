@@ -1,8 +1,8 @@
 //! Reload: an agent applies changed parameters to a running instance, or a service reads changed files.
 //!
-//! `Advance` to `Reloading` stores the new definition in `State::reloads` → the agent runs with the new definition,
-//! while the claim still pins the old one → a successful report makes the claim pin the new one. Any other result is a
-//! failure: the claim is settled with the old definition, and the next start uses the new one.
+//! When a claim advances to `Reloading`, the new resource definition is stored in `State::reloads`. The agent runs with
+//! the new definition, while the claim still refers to the old one. After a success, the claim refers to the new one.
+//! After any other result, the instance is stopped with the old definition, and the next start uses the new one.
 
 use crate::{Claim, ClaimKey, InvalidatedBy, Phase, Refusal, State};
 use hafen_model::{Digest, InstanceDefinition, ReloadSupport};
@@ -12,12 +12,12 @@ use std::sync::Arc;
 pub const RELOAD_LEVEL: u32 = 2;
 
 impl State {
-    /// The definition that a reload of this claim would apply, and how. None: the change needs a stop and a start, or
-    /// there is no change.
+    /// The digest of the definition that a reload of this claim would apply, and how the agent supports the reload.
+    /// None if nothing has changed, or if the change needs a restart.
     pub fn applicable_reload(&self, key: &ClaimKey, claim: &Claim) -> Option<(Digest, &ReloadSupport)> {
-        let pinned = self.definitions.get(&claim.definition)?;
-        let (digest, current) = self.current_definition(&key.instance.resource)?;
-        let reload = self.spec()?.reload(&pinned.resource, &current.resource)?;
+        let claimed_definition = self.definitions.get(&claim.definition)?;
+        let (digest, target_definition) = self.current_definition(&key.instance.resource)?;
+        let reload = self.spec()?.reload(&claimed_definition.resource, &target_definition.resource)?;
         if self.feature_level < RELOAD_LEVEL || digest == claim.definition {
             return None;
         }
@@ -31,7 +31,7 @@ impl State {
 
     /// Records the definition that a reload of this claim is about to apply.
     pub(crate) fn begin_reload(&mut self, key: &ClaimKey) -> Result<(), Refusal> {
-        let Some(claim) = self.claims.get(key).filter(|claim| claim.is_steady()) else {
+        let Some(claim) = self.claims.get(key).filter(|claim| claim.is_running_and_idle()) else {
             return Err(Refusal::WrongPhase { key: key.clone() });
         };
         self.check_online(&key.node, &claim.incarnation)?;
@@ -45,8 +45,8 @@ impl State {
         Ok(())
     }
 
-    /// The definition that this claim would pin after a reload: a new one for changed parameters, or the same one for
-    /// changed files. None: there is nothing to reload.
+    /// The digest of the definition that this claim would have after a reload. It is a new one if parameters have
+    /// changed, and the same one if only files have changed. None if there is nothing to reload.
     fn definition_after_reload(&self, key: &ClaimKey, claim: &Claim) -> Option<Digest> {
         if !self.is_assigned(key) {
             return None;

@@ -4,7 +4,7 @@
 //!
 //! Invariants:
 //! - a result is ignored if the operation began before the last change of the claim;
-//! - a reading never ends a claim.
+//! - the result of a monitor or probe never ends a claim.
 
 use super::MAX_TEXT_CHARS;
 use crate::apply::{ApplyContext, truncate};
@@ -16,7 +16,7 @@ use hafen_model::{ActionKind, ExecStatus, InstanceDefinition, MonitorResult, OnF
 impl State {
     pub(crate) fn apply_report(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) -> Result<(), Refusal> {
         let key = &report.key;
-        let claim = self.check_owner(key, report.epoch, &report.incarnation)?;
+        let claim = self.check_claim_holder(key, report.epoch, &report.incarnation)?;
         if report.began < claim.changed_at && !planted(Planted::KeyWithoutEpoch) {
             return Err(Refusal::StaleObservation);
         }
@@ -28,7 +28,7 @@ impl State {
         if report.action == ActionKind::MigrateTo && self.is_migrating_to_stale_disk(&key.instance.resource) {
             failure_kind.get_or_insert(FailureKind::Failed);
         }
-        // A migration that could not be run is handled like one that failed (`migration`).
+        // A migration that could not be run counts as a failed migration, so it skips this branch.
         let is_migration = matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom);
         if report.status == ExecStatus::NotRun && !is_migration && !planted(Planted::NotRunFails) {
             self.record_not_run(ctx, report);
@@ -45,7 +45,7 @@ impl State {
             None => self.record_success(ctx, report),
             Some(kind) => self.record_failure(ctx, report, kind),
         }
-        // An instance whose failed promotion is ignored accepts writes too.
+        // A failed promotion with `onFail: Ignore` counts as a success, because the instance may accept writes.
         let counts_as_success =
             failure_kind.is_none() || (report.action == ActionKind::Promote && self.is_running_steadily(&key.instance));
         if counts_as_success && let Some(spec) = self.spec().cloned() {
@@ -98,8 +98,8 @@ impl State {
                     ctx.emit_claim_event(EventKind::Found, key, format!("{key} was found promoted"));
                 }
             }
-            // The claim pins the new definition only from here on. A stop during the reload would have used the old
-            // one.
+            // The claim switches to the new definition only now. A stop during the reload would have used the old
+            // definition.
             ActionKind::Reload => {
                 let Some(definition) = self.reloads.remove(key) else { return };
                 claim.phase = Phase::Running;
@@ -112,8 +112,8 @@ impl State {
         }
     }
 
-    /// An operation could not be run before its time-out. That says nothing about the service, so the claim returns to
-    /// its earlier phase. This node or another one tries again.
+    /// Records an operation that could not even be started before its timeout. That says nothing about the service, so
+    /// the claim returns to its earlier phase. This node or another one tries again.
     fn record_not_run(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let key = &report.key;
         let now_ms = self.now_ms;
@@ -128,7 +128,8 @@ impl State {
         match report.action {
             ActionKind::Start => {
                 record.record_start_not_run(now_ms);
-                // An earlier daemon may have begun the start. Then the instance is stopped, as after any failed start.
+                // If the claim has not changed since it was granted, nothing has run, so it is simply removed.
+                // Otherwise the daemon may have begun the start before it restarted, and the instance must be stopped.
                 if claim.granted_at == claim.changed_at {
                     self.claims.remove(key);
                     self.prune_unreferenced();
@@ -144,8 +145,8 @@ impl State {
                     .definitions
                     .get(&claim.definition)
                     .map(|definition| on_fail_policy(definition, report.action, claim.role));
-                let fence = had_failed && on_fail == Some(OnFail::Fence) && !claim.found_by_probe;
-                claim.failure = Some(ClaimFailure { fence, ..failure });
+                let needs_fencing = had_failed && on_fail == Some(OnFail::Fence) && !claim.found_by_probe;
+                claim.failure = Some(ClaimFailure { fence: needs_fencing, ..failure });
             }
             ActionKind::Promote | ActionKind::Demote => claim.phase = Phase::Running,
             ActionKind::Reload => {
@@ -190,8 +191,8 @@ impl State {
         }
         match on_fail {
             // As in Pacemaker, an ignored failure counts as success. The next monitor shows the real condition, and the
-            // monitor's own `onFail` applies to it. A failed demotion is not ignored: the cluster would promote another
-            // copy.
+            // monitor's own `onFail` applies to it. A failed demotion is not ignored: the cluster would promote a
+            // second replica.
             OnFail::Ignore => match report.action {
                 ActionKind::Start => {
                     claim.phase = Phase::Running;
@@ -218,13 +219,13 @@ impl State {
         claim.failure = Some(failure.clone());
         claim.changed_at = ctx.index;
         if matches!(report.action, ActionKind::MigrateTo | ActionKind::MigrateFrom) {
-            self.fail_other_end(ctx, key, &failure);
+            self.fail_migration_peer(ctx, key, &failure);
         }
     }
 }
 
 impl Claim {
-    /// Ends an operation after which the instance runs.
+    /// Sets the phase to `Running` after a successful operation.
     fn mark_running(&mut self, ctx: &ApplyContext<'_>) {
         self.phase = Phase::Running;
         self.changed_at = ctx.index;
@@ -281,14 +282,14 @@ fn failure_kind_of(report: &OpReport, claim: &Claim) -> Option<FailureKind> {
     }
 }
 
-/// The line that is stored for a failed action.
+/// The one-line description of a failed action, as the state stores it.
 fn failure_text(report: &OpReport, kind: FailureKind) -> String {
     let outcome = format!("{}: {}", describe_failure(kind), report.text);
     let text = FailureText { action: report.action, outcome: &outcome }.format(&report.key);
     truncate(&text, MAX_TEXT_CHARS)
 }
 
-/// What the manifest says about a failure of this action.
+/// The `onFail` policy that the manifest sets for this action and role.
 fn on_fail_policy(definition: &InstanceDefinition, action: ActionKind, role: Role) -> OnFail {
     let operation = definition.resource.operations.get(&OpName::for_action(action, role));
     operation.map_or(OnFail::Restart, |operation| operation.on_fail)

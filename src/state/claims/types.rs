@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
     pub to: AssignedPlacement,
-    /// The entry with this assignment. A `Claim` command must name it.
+    /// The index of the log entry that made this assignment. A `Claim` command must repeat it.
     pub index: LogIndex,
     pub since_ms: u64,
 }
@@ -27,19 +27,20 @@ impl std::fmt::Display for ClaimKey {
     }
 }
 
-/// The right and the duty of a node to run an instance. It pins the definition that the instance was started with. So a
-/// stop uses the parameters of the start. Time-outs and intervals are pinned too: a change of these alone restarts
-/// nothing, and counts from the next start.
+/// The right and the duty of a node to run an instance. The claim stores the definition that the instance was started
+/// with, so a stop uses the same parameters as the start.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
+    /// The boot and the daemon start of the node that holds the claim.
     pub incarnation: Incarnation,
+    /// A unique, increasing number that distinguishes this claim from earlier claims with the same key.
     pub epoch: Epoch,
     pub definition: Digest,
     pub phase: Phase,
     /// The current role. In the phases `Promoting` and `Demoting` it is the role before the change.
     pub role: Role,
     pub granted_at: LogIndex,
-    /// The last entry that changed this claim. Observations that began before it are dropped.
+    /// The index of the last log entry that changed this claim. Reports of operations that began earlier are refused.
     pub changed_at: LogIndex,
     pub since_ms: u64,
     /// The instances that had to run before this claim was granted. This instance stops before them, even if git has
@@ -49,8 +50,8 @@ pub struct Claim {
     /// not fenced.
     #[serde(rename = "found")]
     pub found_by_probe: bool,
-    /// The failure since the last success. The claim's owner settles it: it stops the instance, checks that it is
-    /// stopped, and releases the claim.
+    /// The unresolved failure of the instance, if any. The node resolves it by stopping the instance, checking that it
+    /// is stopped, and releasing the claim.
     pub failure: Option<ClaimFailure>,
 }
 
@@ -63,11 +64,11 @@ pub enum Phase {
     Stopping,
     /// The agent moves the instance to the node whose claim is `MigratingFrom`.
     MigratingTo,
-    /// This node waits for the instance, or its agent takes the instance in.
+    /// The node is the target of a migration: it waits for the instance, or runs `migrate_from`.
     MigratingFrom,
     /// The agent applies changed parameters while the instance runs.
     Reloading,
-    /// The agent has sent the instance. The agent on the other node takes it in.
+    /// `migrate_to` has succeeded on this node. The target node runs `migrate_from` next.
     Migrated,
 }
 
@@ -98,19 +99,20 @@ pub struct ProbeKey {
     pub node: NodeId,
 }
 
-/// The last reading of a resource from a node that has no claim on it.
+/// The result of the last probe of a resource on a node that has no claim on it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Probe {
     pub incarnation: Incarnation,
     /// [`hafen_model::Resource::identity_digest`] of the definition that was probed.
     pub identity: Digest,
     pub reading: MonitorResult,
+    /// The index of the log entry that recorded this result.
     pub at: LogIndex,
     pub text: String,
 }
 
 impl Probe {
-    /// Whether this records that the instance was stopped under a claim, and not what an agent reported.
+    /// Whether this record was created by the release of a claim, and not by a real probe.
     pub fn is_release(&self) -> bool {
         self.text == hafen_model::compat::RELEASED_PROBE_TEXT
     }
@@ -129,7 +131,7 @@ impl Claim {
     }
 
     /// Whether the instance runs without a known failure, and no operation on it is in progress.
-    pub(crate) fn is_steady(&self) -> bool {
+    pub(crate) fn is_running_and_idle(&self) -> bool {
         self.phase == Phase::Running && self.failure.is_none()
     }
 }

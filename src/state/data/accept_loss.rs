@@ -1,5 +1,5 @@
-//! Replicated data after the newest of it is lost or unknown: `hafen promote --accept-loss`, `hafen rejoin`, and what
-//! `hafen recover` leaves of the records. Only an operator decides to lose writes.
+//! What happens when the newest data of a replicated resource is lost, or nobody knows which replica has it. This
+//! covers `hafen promote --accept-loss`, `hafen rejoin` and `hafen recover`. Only an operator decides to lose writes.
 
 use crate::apply::ApplyContext;
 use crate::overrides::reason_suffix;
@@ -17,8 +17,8 @@ impl State {
         actor: &str,
         reason: &str,
     ) -> Result<(), Refusal> {
-        let spec = self.check_replicated(resource, node)?;
-        // A command whose answer was lost must not be applied twice.
+        let spec = self.check_has_promote_if(resource, node)?;
+        // Refuse a repeated command: a client sends it again if the reply was lost.
         if self.behind_reason(&spec, resource, node).is_none() {
             return Err(Refusal::NothingToDo);
         }
@@ -33,7 +33,8 @@ impl State {
         Ok(())
     }
 
-    /// Lets a replica that has diverged start again. Its `rejoin` drops the writes that only it has.
+    /// Lets a diverged replica start again. Its `rejoin` command then discards the writes that the primary does not
+    /// have.
     pub(crate) fn apply_allow_rejoin(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -41,7 +42,7 @@ impl State {
         node: &NodeId,
         actor: &str,
     ) -> Result<(), Refusal> {
-        self.check_replicated(resource, node)?;
+        self.check_has_promote_if(resource, node)?;
         if !self.primaries.get_mut(resource).is_some_and(|primary| primary.diverged.remove(node)) {
             return Err(Refusal::NothingToDo);
         }
@@ -51,7 +52,7 @@ impl State {
     }
 
     /// Refuses a command unless the resource has `promoteIf` and may run on this node. Returns the target's spec.
-    fn check_replicated(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
+    fn check_has_promote_if(&self, resource: &ResourceId, node: &NodeId) -> Result<Arc<Spec>, Refusal> {
         if self.feature_level < STRICT_LEVEL {
             return Err(Refusal::NotAllowed { reason: "this needs this version of hafen on every node".into() });
         }
@@ -64,8 +65,8 @@ impl State {
         Ok(Arc::clone(spec))
     }
 
-    /// Forgets which replicas have the newest data. The log of a node that continues alone may be old, so it proves
-    /// nothing about data that other nodes could have changed.
+    /// Forgets which replicas have the newest data, after `hafen recover`. The log of the surviving node may be
+    /// outdated, so it proves nothing about data that other nodes could have changed.
     pub(crate) fn distrust_replicas_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -80,11 +81,12 @@ impl State {
             primary.distrust();
             primary.node = node;
         }
-        self.distrust_pairs_after_recover(ctx, surviving_node);
+        self.distrust_drbd_disks_after_recover(ctx, surviving_node);
     }
 
-    /// Whether the claims that this log shows for a node cannot have ended in entries that the log lacks. Fencing would
-    /// have ended the boot, and the daemon applies that before it recovers. A lease ends without a reboot.
+    /// Whether the claims of the surviving node are certainly still valid, although its log may lack the newest
+    /// entries. If the node had been fenced, it would have a new boot, and the daemon records that before it recovers.
+    /// But a watchdog lease or `assumeOff` can end claims without a reboot.
     pub(crate) fn are_claims_still_valid(&self, surviving_node: &NodeId) -> bool {
         !self.is_leased(surviving_node) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
     }

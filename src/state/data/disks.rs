@@ -3,10 +3,10 @@
 //! Invariants:
 //! - a disk is filled from its image only until it is created, and its record ends only after an operator has
 //!   destroyed it;
-//! - before a node acknowledges a write that the other replica lacks, that replica is marked as behind. A node whose
-//!   own replica is behind cannot mark the other one, so one replica always has all acknowledged writes;
-//! - only the peer removes such a mark, and it names the entry that set the mark, because its DRBD is the first to
-//!   know of a lost link.
+//! - before a node acknowledges a write that the other disk replica lacks, that replica is marked as behind. A node
+//!   whose own replica is behind cannot mark the other one, so one replica always has all acknowledged writes;
+//! - only the node with the current replica removes such a mark, because its DRBD is the first to notice a lost link.
+//!   Its command names the log entry that set the mark.
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Membership, Refusal, STRICT_LEVEL, State};
@@ -21,41 +21,47 @@ const MAX_ERROR_CHARS: usize = 300;
 /// A disk that hafen creates. It is stored as JSON, so a new field needs only a default.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DiskRecord {
-    /// The guest that uses it, or used it last.
+    /// The guest that uses the disk, or used it last.
     pub guest: ResourceId,
+    /// Where the disk is stored.
     pub place: DiskLocation,
-    /// The port of a DRBD pair, which is also its minor number. 0 for other disks.
+    /// The TCP port of a disk that DRBD replicates. It is also the DRBD minor number. 0 for other disks.
     pub port: u16,
-    /// None: no node has begun to create the disk.
+    /// The size of the disk. None until a node begins to create it.
     pub size: Option<SizeMib>,
     #[serde(rename = "made")]
     pub created: bool,
-    /// How far the image is written, in percent.
+    /// How much of the initial image has been written to the disk, in percent.
     #[serde(rename = "filled")]
     pub filled_percent: u8,
-    /// An operator has declared that the data which already exists at its location is this disk.
+    /// Whether an operator has allowed hafen to use the data that already exists at the disk's location.
     pub adopted: bool,
-    /// Since when no document names it.
+    /// When the disk was removed from the manifests. None while a manifest names it.
     #[serde(rename = "kept_since_ms")]
     pub orphaned_since_ms: Option<u64>,
-    /// The nodes that have yet to destroy it.
+    /// The nodes that still have to delete their data of this disk.
     #[serde(rename = "doomed")]
     pub destroy_pending_on: BTreeSet<NodeId>,
     pub last_node: Option<NodeId>,
-    pub behind: BTreeMap<NodeId, BehindNote>,
+    /// The nodes whose disk replica may lack writes.
+    pub behind: BTreeMap<NodeId, DiskReplicaBehind>,
+    /// What each node last reported about its disk replica.
     pub copies: BTreeMap<NodeId, DiskReplicaRecord>,
     pub changed_at: LogIndex,
 }
 
-/// The mark that a replica may lack acknowledged writes.
+/// Records that a disk replica may lack writes that were acknowledged to the guest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub struct BehindNote {
+pub struct DiskReplicaBehind {
+    /// The index of the log entry that last marked the disk replica as behind.
     #[serde(rename = "note")]
     pub noted_at: LogIndex,
     pub since_ms: u64,
-    /// The node may have been restored from a backup. DRBD would not notice, so the replica is recreated.
+    /// The node may have been restored from a backup. DRBD would not notice that, so the disk replica must be
+    /// recreated.
     pub doubted: bool,
-    /// The mark was not set by a node that wrote to the other replica, so it does not prove that one to be current.
+    /// True if this record does not prove that the other disk replica is current. Only a node that writes to the other
+    /// replica can prove that.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unproven: bool,
 }
@@ -70,15 +76,15 @@ pub struct DiskReplicaRecord {
     pub error: String,
 }
 
-/// What a node's DRBD reports about its own replica.
+/// What DRBD on a node reports about the local disk replica.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReplicaState {
     Current,
-    /// Consistent, but not compared with the other replica.
+    /// The disk replica is consistent, but DRBD has not compared it with the peer's replica.
     Unsure,
     /// A mixture of old and new blocks, until a sync ends.
     Partial,
-    /// Not attached, or not part of a DRBD pair.
+    /// DRBD has not attached the disk replica, or the disk is not replicated.
     Down,
 }
 
@@ -92,7 +98,7 @@ pub enum UnusableReason {
 }
 
 impl UnusableReason {
-    /// The end of a sentence whose subject is the replica.
+    /// The reason as a phrase, such as "is behind". It completes a sentence about the disk replica.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Behind => "is behind",
@@ -111,12 +117,22 @@ impl std::fmt::Display for UnusableReason {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskCommand {
-    Report { disk: DiskId, node: NodeId, boot: BootId, report: DiskReport },
-    Order { disk: DiskId, by: String, order: DiskDecision },
+    Report {
+        disk: DiskId,
+        node: NodeId,
+        boot: BootId,
+        report: DiskReport,
+    },
+    /// An operator has decided what happens to the disk.
+    Order {
+        disk: DiskId,
+        by: String,
+        order: DiskDecision,
+    },
 }
 
 impl DiskCommand {
-    /// The first format of stored bytes that can hold this command.
+    /// The lowest storage format version that can encode this command.
     pub(crate) fn required_format(&self) -> u8 {
         match self {
             Self::Report { report, .. } => match report {
@@ -138,39 +154,45 @@ impl DiskCommand {
     }
 }
 
-/// A node's report about a disk. `Fills`, `Wipes` and `Destroys` ask for permission first, because the node's copy of
-/// the state may be old.
+/// A node's report about a disk. A node sends `Fills`, `Wipes` and `Destroys` before it acts, and acts only if the
+/// report is accepted. Its own view of the cluster state may be outdated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
+    /// The node is creating the disk, and has written `percent` of its initial image.
     Fills {
         size: SizeMib,
         percent: u8,
     },
     /// The disk is complete, and has this size.
     Made(SizeMib),
+    /// The state of the reporting node's disk replica.
     Copy {
         #[serde(rename = "is")]
         state: DiskReplicaState,
         #[serde(rename = "trouble")]
         error: String,
     },
+    /// The disk replica on the given node may lack writes.
     Behind(NodeId),
     CaughtUp {
         node: NodeId,
         #[serde(rename = "note")]
         noted_at: LogIndex,
     },
+    /// The node is about to recreate its disk replica.
     Wipes {
         #[serde(rename = "note")]
         noted_at: LogIndex,
     },
+    /// The node has recreated its disk replica, which must now be synced.
     Wiped {
         #[serde(rename = "note")]
         noted_at: LogIndex,
     },
+    /// The node is about to delete its data of the disk.
     Destroys,
     Destroyed,
-    /// The disk is not destroyed, because it is in use, for this reason. Needs feature level 4.
+    /// The node refuses to destroy the disk because it is in use. The string has the details. Needs feature level 4.
     InUse(String),
 }
 
@@ -178,7 +200,7 @@ pub enum DiskReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskDecision {
     Adopt,
-    /// Use the replica on this node, although the other one may be newer.
+    /// Use the disk replica on this node, although the peer's replica may be newer.
     Accept(NodeId),
     Destroy,
 }
@@ -206,22 +228,22 @@ impl DiskRecord {
         }
     }
 
-    /// Whether the disk's location has data that must not be forgotten. Until it has, a commit may change the location.
+    /// Whether data has been written at the disk's location. Until then, a commit may change the location.
     pub(crate) fn holds_data(&self) -> bool {
         self.created || self.copies.values().any(|copy| copy.state != DiskReplicaState::Down)
     }
 
-    /// The mark of the other replica of a pair, if that is behind.
-    pub fn peer_behind_note(&self, node: &NodeId) -> Option<&BehindNote> {
+    /// The record that the disk replica on the DRBD peer of `node` is behind, if there is one.
+    pub fn peer_behind_note(&self, node: &NodeId) -> Option<&DiskReplicaBehind> {
         self.behind.get(self.place.peer_of(node)?)
     }
 
-    /// Whether the other copy is known to be older than the one on this node.
+    /// Whether the disk replica on the DRBD peer of `node` is known to be older than the replica on `node`.
     pub fn is_peer_behind(&self, node: &NodeId) -> bool {
-        self.peer_behind_note(node).is_some_and(|behind| !behind.unproven)
+        self.peer_behind_note(node).is_some_and(|behind_note| !behind_note.unproven)
     }
 
-    /// Why no guest may start from the replica on this node.
+    /// Why no guest may start from the disk replica on this node. None if the replica is usable.
     pub fn unusable_reason(&self, node: &NodeId) -> Option<UnusableReason> {
         if self.behind.contains_key(node) {
             return Some(UnusableReason::Behind);
@@ -238,28 +260,34 @@ impl DiskRecord {
         }
     }
 
-    /// Refuses to recreate the replica on this node unless this entry has asked for that.
-    fn check_doubted(&self, node: &NodeId, noted_at: LogIndex) -> Result<(), Refusal> {
+    /// Refuses to recreate the disk replica on this node, unless the log entry `noted_at` marked it for that.
+    fn check_marked_for_recreation(&self, node: &NodeId, noted_at: LogIndex) -> Result<(), Refusal> {
         match self.behind.get(node) {
             Some(behind) if behind.doubted && behind.noted_at == noted_at => Ok(()),
             Some(_) | None => Err(Refusal::StaleObservation),
         }
     }
 
-    fn mark_behind(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut BehindNote {
-        let new_note = BehindNote { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
-        let behind = self.behind.entry(node.clone()).or_insert(new_note);
-        behind.noted_at = ctx.index;
-        behind.unproven = false;
-        behind
+    fn mark_behind(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) -> &mut DiskReplicaBehind {
+        let new_note = DiskReplicaBehind { noted_at: ctx.index, since_ms: ctx.at_ms, doubted: false, unproven: false };
+        let behind_note = self.behind.entry(node.clone()).or_insert(new_note);
+        behind_note.noted_at = ctx.index;
+        behind_note.unproven = false;
+        behind_note
     }
 
-    /// Marks a replica as behind, without claiming anything new about the other one.
-    fn mark_unusable(&mut self, ctx: &ApplyContext<'_>, node: &NodeId, feature_level: u32) -> &mut BehindNote {
-        let unproven = feature_level >= STRICT_LEVEL && self.behind.get(node).is_none_or(|behind| behind.unproven);
-        let behind = self.mark_behind(ctx, node);
-        behind.unproven = unproven;
-        behind
+    /// Marks the disk replica on this node as behind, without implying that the peer's replica is current.
+    fn mark_behind_without_proof(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        node: &NodeId,
+        feature_level: u32,
+    ) -> &mut DiskReplicaBehind {
+        let unproven =
+            feature_level >= STRICT_LEVEL && self.behind.get(node).is_none_or(|behind_note| behind_note.unproven);
+        let behind_note = self.mark_behind(ctx, node);
+        behind_note.unproven = unproven;
+        behind_note
     }
 }
 
@@ -276,7 +304,7 @@ impl State {
         })
     }
 
-    /// Whether a node is online, and has reported in this boot that its replica can be used.
+    /// Whether a node is online, and has reported in its current boot that its disk replica can be used.
     pub fn has_usable_replica(&self, record: &DiskRecord, node: &NodeId) -> bool {
         let Some(member) = self.nodes.get(node) else { return false };
         let Some(replica) = record.copies.get(node) else { return false };
@@ -285,7 +313,7 @@ impl State {
             && record.unusable_reason(node).is_none()
     }
 
-    /// Gives each disk of a spec its record, and marks the disks that the spec no longer has as orphaned.
+    /// Creates a record for each new disk in the spec, and marks the disks that the spec no longer has as orphaned.
     pub(crate) fn reconcile_disks(&mut self, ctx: &mut ApplyContext<'_>, spec: &Spec) {
         let mut spec_disks = BTreeMap::new();
         for (name, guest) in &spec.guests.all {
@@ -296,16 +324,16 @@ impl State {
             }
         }
         self.disks.retain(|id, record| match spec_disks.get(id) {
-            Some((_, place)) => **place == record.place || record.holds_data(),
+            Some((_, location)) => **location == record.place || record.holds_data(),
             None => record.size.is_some(),
         });
         let used_ports: BTreeSet<u16> = self.disks.values().map(|record| record.port).collect();
         let mut free_ports = (spec.guests.network.first_port..=u16::MAX).filter(|port| !used_ports.contains(port));
-        for (id, (guest, place)) in &spec_disks {
+        for (id, (guest, location)) in &spec_disks {
             let in_use = self.is_disk_in_use(id);
             let record = self.disks.entry((*id).clone()).or_insert_with(|| {
-                let port = if place.is_drbd_pair() { free_ports.next().unwrap_or(0) } else { 0 };
-                DiskRecord::new(guest, place, port)
+                let port = if location.is_drbd_pair() { free_ports.next().unwrap_or(0) } else { 0 };
+                DiskRecord::new(guest, location, port)
             });
             record.orphaned_since_ms = None;
             if !in_use {
@@ -320,18 +348,19 @@ impl State {
         }
     }
 
-    /// Marks the replicas on this node to be recreated, because its disks may have been restored from a backup.
-    pub(crate) fn doubt_disk_replicas(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
+    /// Marks the disk replicas on this node to be recreated, because the node may have been restored from a backup.
+    pub(crate) fn mark_disk_replicas_for_recreation(&mut self, ctx: &ApplyContext<'_>, node: &NodeId) {
         for record in self.disks.values_mut().filter(|record| record.created && record.place.peer_of(node).is_some()) {
-            record.mark_unusable(ctx, node, self.feature_level).doubted = true;
+            record.mark_behind_without_proof(ctx, node, self.feature_level).doubted = true;
             record.copies.remove(node);
             record.changed_at = ctx.index;
         }
     }
 
-    /// After `hafen recover` the log may lack the marks that say which replica is behind. So no replica is used until
-    /// an operator accepts one, unless its guest never left this node.
-    pub(crate) fn distrust_pairs_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
+    /// Marks both replicas of each DRBD disk as behind after `hafen recover`, because the log may lack newer
+    /// information. An operator must then choose the replica to use. Disks whose guest never left the surviving node
+    /// are exempt.
+    pub(crate) fn distrust_drbd_disks_after_recover(&mut self, ctx: &ApplyContext<'_>, surviving_node: &NodeId) {
         let mut disks = std::mem::take(&mut self.disks);
         for record in disks.values_mut().filter(|record| record.created && record.place.is_drbd_pair()) {
             let runs_on_survivor =
@@ -391,7 +420,7 @@ impl State {
                 if record.created {
                     return refuse(format!("{disk} is made already"));
                 }
-                self.check_writer(&record.guest, reporter)?;
+                self.check_disk_writer(&record.guest, reporter)?;
             }
             DiskReport::Behind(node) => {
                 if record.place.peer_of(node).is_none() {
@@ -401,7 +430,7 @@ impl State {
                     if record.behind.contains_key(reporter) {
                         return refuse(format!("the copy of {disk} on {reporter} is behind"));
                     }
-                    self.check_writer(&record.guest, reporter)?;
+                    self.check_disk_writer(&record.guest, reporter)?;
                 }
             }
             DiskReport::CaughtUp { node, noted_at } => {
@@ -412,12 +441,12 @@ impl State {
                 }
             }
             DiskReport::Wipes { noted_at } => {
-                record.check_doubted(reporter, *noted_at)?;
+                record.check_marked_for_recreation(reporter, *noted_at)?;
                 if !record.place.peer_of(reporter).is_some_and(|peer| self.has_usable_replica(record, peer)) {
                     return refuse("this copy may have gone back in time, and waits for the other one".into());
                 }
             }
-            DiskReport::Wiped { noted_at } => record.check_doubted(reporter, *noted_at)?,
+            DiskReport::Wiped { noted_at } => record.check_marked_for_recreation(reporter, *noted_at)?,
             DiskReport::Destroys | DiskReport::Destroyed | DiskReport::InUse(_) => {
                 if !record.destroy_pending_on.contains(reporter) {
                     return Err(Refusal::NothingToDo);
@@ -441,7 +470,8 @@ impl State {
             DiskReport::Fills { size, percent } => {
                 record.size = Some(*size);
                 record.filled_percent = *percent;
-                // There was nothing to adopt, and a partly filled disk must not be adopted later.
+                // The node fills the disk from its image, so it found no existing data to adopt. Withdraw the
+                // permission, so that a partly filled disk is not adopted later.
                 if self.feature_level >= STRICT_LEVEL {
                     record.adopted = false;
                 }
@@ -459,18 +489,19 @@ impl State {
             DiskReport::Copy { state, error } => {
                 let error = truncate(error, MAX_ERROR_CHARS);
                 let replica = DiskReplicaRecord { boot: boot.clone(), state: *state, error: error.clone() };
-                let previous = record.copies.insert(reporter.clone(), replica);
-                if error.is_empty() || previous.is_some_and(|previous| previous.error == error) {
+                let previous_replica = record.copies.insert(reporter.clone(), replica);
+                if error.is_empty() || previous_replica.is_some_and(|previous_replica| previous_replica.error == error)
+                {
                     return None;
                 }
                 Some(format!("the disk {disk} on {reporter}: {error}"))
             }
             DiskReport::Behind(node) => {
                 let was_behind = record.behind.contains_key(node);
-                if self.check_writer(&record.guest, reporter).is_ok() {
+                if self.check_disk_writer(&record.guest, reporter).is_ok() {
                     record.mark_behind(ctx, node);
                 } else {
-                    record.mark_unusable(ctx, node, self.feature_level);
+                    record.mark_behind_without_proof(ctx, node, self.feature_level);
                 }
                 if was_behind { None } else { Some(format!("the copy of {disk} on {node} is behind")) }
             }
@@ -484,11 +515,11 @@ impl State {
                 Some(format!("the copy of {disk} on {reporter} is made anew, because it may have gone back in time"))
             }
             DiskReport::InUse(reason) => {
-                // The other replica of a pair may be destroyed already.
+                // The DRBD peer may have destroyed its disk replica already.
                 if let Some(peer) = record.place.peer_of(reporter).cloned()
                     && !record.destroy_pending_on.contains(&peer)
                 {
-                    record.mark_unusable(ctx, &peer, self.feature_level);
+                    record.mark_behind_without_proof(ctx, &peer, self.feature_level);
                 }
                 record.destroy_pending_on.clear();
                 Some(format!("the disk {disk} is not destroyed: {reason}"))
@@ -506,21 +537,21 @@ impl State {
         ctx: &ApplyContext<'_>,
         disk: &DiskId,
         record: &mut DiskRecord,
-        order: &DiskDecision,
+        decision: &DiskDecision,
     ) -> Result<String, Refusal> {
         let guest = record.guest.clone();
-        let place = record.place.clone();
-        if *order != DiskDecision::Adopt && self.is_disk_in_use(disk) {
+        let location = record.place.clone();
+        if *decision != DiskDecision::Adopt && self.is_disk_in_use(disk) {
             return refuse(format!("{guest} uses {disk}; `hafen vm stop {guest}` stops it"));
         }
-        match order {
+        match decision {
             DiskDecision::Adopt => {
                 record.adopted = true;
-                Ok(format!("what lies {place} is adopted as the disk {disk}"))
+                Ok(format!("what lies {location} is adopted as the disk {disk}"))
             }
             DiskDecision::Accept(node) => {
-                let Some(peer) = place.peer_of(node) else {
-                    return refuse(format!("{disk} lies {place}, so {node} has no copy to choose"));
+                let Some(peer) = location.peer_of(node) else {
+                    return refuse(format!("{disk} lies {location}, so {node} has no copy to choose"));
                 };
                 if record.copies.get(node).is_some_and(|copy| copy.state == DiskReplicaState::Partial) {
                     return refuse(format!("the copy of {disk} on {node} is a mixture of old and new blocks"));
@@ -536,22 +567,23 @@ impl State {
                 refuse(format!("{disk} is a disk of {guest}; remove it from that document first"))
             }
             DiskDecision::Destroy => {
-                let path = place.source_path(disk);
+                let path = location.source_path(disk);
                 if self.feature_level >= STRICT_LEVEL
-                    && let Some(user) = self.user_of_path(&path)
+                    && let Some(using_resource) = self.resource_using_path(&path)
                 {
-                    return refuse(format!("{user} uses {path}; remove it from that document first"));
+                    return refuse(format!("{using_resource} uses {path}; remove it from that document first"));
                 }
                 record.destroy_pending_on = self.destroying_nodes(record);
                 if record.destroy_pending_on.is_empty() {
-                    return refuse(format!("no node is there that reaches {disk} {place}"));
+                    return refuse(format!("no node is there that reaches {disk} {location}"));
                 }
-                Ok(format!("the disk {disk} {place} is to be destroyed"))
+                Ok(format!("the disk {disk} {location} is to be destroyed"))
             }
         }
     }
 
-    /// The paths that resources name, apart from this disk itself: the other disks of guests, and parameters.
+    /// All paths that resources use, each with its resource: the disks of guests except `excluded_disk`, and parameters
+    /// that are absolute paths.
     pub fn referenced_paths(&self, excluded_disk: &DiskId) -> Vec<(ResourceId, String)> {
         let mut paths = Vec::new();
         let Some(spec) = self.spec() else { return paths };
@@ -561,15 +593,15 @@ impl State {
             paths.extend(other_disks.map(|(id, disk)| (name.clone(), disk.location.source_path(id))));
         }
         for (name, resource) in &spec.resources {
-            let values = resource.params.values().filter(|value| value.starts_with('/'));
-            paths.extend(values.map(|path| (name.clone(), path.clone())));
+            let path_params = resource.params.values().filter(|value| value.starts_with('/'));
+            paths.extend(path_params.map(|path| (name.clone(), path.clone())));
         }
         paths
     }
 
-    /// A resource that names this path: as a disk, in a parameter or in a template. A running guest counts as it was
-    /// started.
-    fn user_of_path(&self, path: &str) -> Option<&ResourceId> {
+    /// A resource that uses this path as a disk, in a parameter or in a template. For a running guest, the disks with
+    /// which it was started count too.
+    fn resource_using_path(&self, path: &str) -> Option<&ResourceId> {
         let spec = self.spec()?;
         let running_guests = self.started_guests.iter().filter(|(name, _)| self.has_claims(name));
         if let Some((name, _)) = running_guests.chain(&spec.guests.all).find(|(_, guest)| guest.has_disk_at(path)) {
@@ -577,16 +609,16 @@ impl State {
         }
         for (name, resource) in &spec.resources {
             let templates = spec.files.of_resource(name).into_iter().flat_map(|file_set| file_set.files());
-            let mut texts = templates.filter_map(|(_, file)| spec.files.templates.get(&file.template));
-            if resource.params.values().any(|value| value == path) || texts.any(|text| text.contains(path)) {
+            let mut template_texts = templates.filter_map(|(_, file)| spec.files.templates.get(&file.template));
+            if resource.params.values().any(|value| value == path) || template_texts.any(|text| text.contains(path)) {
                 return Some(name);
             }
         }
         None
     }
 
-    /// The nodes that must destroy a disk: each member that has a replica. For a shared disk it is only one node,
-    /// because a second one could be late and destroy the next disk of that name.
+    /// The nodes that must destroy a disk: each node that stores a replica of it. For a disk on shared storage it is
+    /// only one node. A second node could act late and destroy a new disk with the same name.
     fn destroying_nodes(&self, record: &DiskRecord) -> BTreeSet<NodeId> {
         if !record.place.nodes().is_empty() {
             return record.place.nodes().iter().filter(|node| self.nodes.contains_key(*node)).cloned().collect();

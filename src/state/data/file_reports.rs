@@ -1,6 +1,7 @@
 //! What nodes report about their file sets, and which instance of a service loads changed files next.
 //!
-//! The log never holds a rendered text. A report counts only for the stamp of the set and the claim that it names.
+//! The log never holds the content of a rendered file. A report is valid only for one version of the file set
+//! (identified by a digest, `stamp`) and for one claim.
 
 use crate::apply::ApplyContext;
 use crate::{AssignedPlacement, Claim, ClaimKey, EventKind, OverrideScope, Phase, Refusal, State};
@@ -18,21 +19,23 @@ pub type FileReports = BTreeMap<FileSetId, BTreeMap<NodeId, FileReportRecord>>;
 /// Commands in the log contain this type, so a new field would change their format.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FileReport {
+    /// The digest that identifies the version of the file set that the node checked.
     pub stamp: Digest,
-    /// The claim under which the service ran there.
+    /// The epoch of the claim under which the service ran on the node. None if it had no claim there.
     pub epoch: Option<Epoch>,
     #[serde(rename = "is")]
     pub status: FileStatus,
-    /// A text for people. A new one becomes an event.
+    /// A message for operators. It is emitted as an event whenever it changes.
     pub note: String,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeFileReport {
+    /// The file set that the report is about.
     pub set: FileSetId,
     pub node: NodeId,
     pub incarnation: Incarnation,
-    /// The last index that the node had applied when it began to check the files.
+    /// The index of the last log entry that the node had applied when it began to check the files.
     pub began: LogIndex,
     #[serde(rename = "fit")]
     pub report: FileReport,
@@ -42,18 +45,19 @@ pub struct NodeFileReport {
 pub struct FileReportRecord {
     #[serde(rename = "fit")]
     pub report: FileReport,
-    /// A report that began before this entry is refused.
+    /// A new report is refused if its check began before the log entry with this index.
     pub since: LogIndex,
-    /// What has happened since, so that the node must report again.
+    /// The event that has made the report outdated, if any. The node must then report again.
     #[serde(rename = "voided")]
     pub invalidated_by: Option<InvalidatedBy>,
-    /// The resource that reads the set, once its document has left git.
+    /// The resource that reads the file set. It is stored here when the `Files` manifest is removed from git.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ResourceId>,
 }
 
 impl FileReportRecord {
-    /// The reported status, if the report is still valid and is about this stamp and this claim.
+    /// The reported status, if the report is still valid and matches the file set's digest (`stamp`) and the claim's
+    /// epoch.
     fn status_for(&self, stamp: Digest, epoch: Option<Epoch>) -> Option<&FileStatus> {
         let is_current = self.invalidated_by.is_none() && self.report.stamp == stamp && self.report.epoch == epoch;
         is_current.then_some(&self.report.status)
@@ -64,7 +68,7 @@ impl FileReportRecord {
 pub enum InvalidatedBy {
     Reload,
     Cleanup,
-    /// The resource has left git while it was unmanaged.
+    /// The resource was removed from git while it was unmanaged.
     Abandoned,
 }
 
@@ -73,19 +77,19 @@ pub enum InvalidatedBy {
 pub struct UnsettledFiles<'a> {
     pub file_set: &'a FileSetId,
     pub node: &'a NodeId,
-    /// None: the node has yet to report.
+    /// The status that the node reported. None if it has not reported yet.
     pub status: Option<&'a FileStatus>,
-    /// Whether something uses the files there.
+    /// Whether the files are in use on the node.
     pub in_use: bool,
 }
 
 impl UnsettledFiles<'_> {
-    /// Whether the difference will end without an operator's help.
+    /// Whether the files will reach the target's version without an operator's help.
     pub fn is_under_way(&self) -> bool {
         matches!(self.status, None | Some(FileStatus::Outdated | FileStatus::OnTrial))
     }
 
-    /// Whether the difference keeps the target from taking effect.
+    /// Whether these files keep the target from counting as fully applied.
     pub fn is_behind(&self) -> bool {
         self.is_under_way() || (self.in_use && !matches!(self.status, Some(FileStatus::Edited(_))))
     }
@@ -126,28 +130,32 @@ impl State {
     ) -> Result<(), Refusal> {
         let NodeFileReport { set: file_set, node, incarnation, began, report: file_report } = report;
         self.check_incarnation(node, incarnation)?;
-        let previous = self.file_report_record(file_set, node);
-        if previous.is_some_and(|previous| *began < previous.since) {
+        let previous_report = self.file_report_record(file_set, node);
+        if previous_report.is_some_and(|previous_report| *began < previous_report.since) {
             return Err(Refusal::StaleObservation);
         }
-        let previous = previous.map(|previous| previous.report.clone());
-        let has_changed = previous
-            .as_ref()
-            .is_none_or(|previous| previous.status != file_report.status || previous.stamp != file_report.stamp);
+        let previous_report = previous_report.map(|previous_report| previous_report.report.clone());
+        let has_changed = previous_report.as_ref().is_none_or(|previous_report| {
+            previous_report.status != file_report.status || previous_report.stamp != file_report.stamp
+        });
         if has_changed && !matches!(file_report.status, FileStatus::Ready | FileStatus::Deferred | FileStatus::OnTrial)
         {
             let unsettled = UnsettledFiles { file_set, node, status: Some(&file_report.status), in_use: true };
             ctx.emit_event(EventKind::Files, Some(node), None, unsettled.to_string());
         }
-        if !file_report.note.is_empty() && previous.is_none_or(|previous| previous.note != file_report.note) {
+        if !file_report.note.is_empty()
+            && previous_report.is_none_or(|previous_report| previous_report.note != file_report.note)
+        {
             ctx.emit_event(EventKind::Files, Some(node), None, format!("{file_set} on {node}: {}", file_report.note));
         }
         self.store_file_report(file_set, node, file_report.clone(), *began);
         let Some(resource) = file_set.resource() else { return Ok(()) };
-        let key = crate::ProbeKey { resource: resource.clone(), node: node.clone() };
-        // Probe again, because the unit or the agent that was not installed may be one of the files.
-        if has_changed && self.probes.get(&key).is_some_and(|probe| probe.reading == MonitorResult::NotInstalled) {
-            self.probes.remove(&key);
+        let probe_key = crate::ProbeKey { resource: resource.clone(), node: node.clone() };
+        // The probe found the agent or systemd unit not installed. The changed files may have installed it, so probe
+        // again.
+        if has_changed && self.probes.get(&probe_key).is_some_and(|probe| probe.reading == MonitorResult::NotInstalled)
+        {
+            self.probes.remove(&probe_key);
         }
         self.detect_primary(resource);
         Ok(())
@@ -155,13 +163,15 @@ impl State {
 
     /// Stores the report of a node, or deletes its record if the files are removed.
     pub fn store_file_report(&mut self, file_set: &FileSetId, node: &NodeId, report: FileReport, since: LogIndex) {
-        let nodes = self.file_reports.entry(file_set.clone()).or_default();
-        let service = nodes.get(node).and_then(|record| record.service.clone());
+        let records_by_node = self.file_reports.entry(file_set.clone()).or_default();
+        let service = records_by_node.get(node).and_then(|record| record.service.clone());
         match report.status {
-            FileStatus::Removed => nodes.remove(node),
-            _ => nodes.insert(node.clone(), FileReportRecord { report, since, invalidated_by: None, service }),
+            FileStatus::Removed => records_by_node.remove(node),
+            _ => {
+                records_by_node.insert(node.clone(), FileReportRecord { report, since, invalidated_by: None, service })
+            }
         };
-        if nodes.is_empty() {
+        if records_by_node.is_empty() {
             self.file_reports.remove(file_set);
         }
     }
@@ -172,8 +182,8 @@ impl State {
         cause: InvalidatedBy,
         is_selected: impl Fn(&FileSetId, &NodeId) -> bool,
     ) {
-        for (file_set, nodes) in &mut self.file_reports {
-            for (node, record) in nodes {
+        for (file_set, records_by_node) in &mut self.file_reports {
+            for (node, record) in records_by_node {
                 if record.invalidated_by != Some(InvalidatedBy::Abandoned) && is_selected(file_set, node) {
                     record.since = self.index;
                     record.invalidated_by = Some(cause);
@@ -184,10 +194,10 @@ impl State {
 
     /// Forgets the files and replicas on a node whose disk was replaced or is gone.
     pub(crate) fn forget_node_data(&mut self, node: &NodeId) {
-        for nodes in self.file_reports.values_mut() {
-            nodes.remove(node);
+        for records_by_node in self.file_reports.values_mut() {
+            records_by_node.remove(node);
         }
-        self.file_reports.retain(|_, nodes| !nodes.is_empty());
+        self.file_reports.retain(|_, records_by_node| !records_by_node.is_empty());
         for primary in self.primaries.values_mut() {
             primary.forget(node);
         }
@@ -197,7 +207,7 @@ impl State {
         self.file_reports.get(file_set)?.get(node)
     }
 
-    /// The claim of the service that reads a set on a node.
+    /// The claim of the service that reads a file set on a node.
     pub fn claim_using_files<'a>(
         &'a self,
         file_set: &'a FileSetId,
@@ -224,13 +234,14 @@ impl State {
         if record.report.epoch == epoch { Some(&FileStatus::Outdated) } else { Some(&FileStatus::Deferred) }
     }
 
-    /// The last status that a node reported for the file set as this spec has it, under any claim.
+    /// The last status that a node reported for this spec's version of the file set. Unlike [`State::file_status`], it
+    /// ignores under which claim the report was made.
     pub fn last_file_status(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&FileStatus> {
         let report = &self.file_report_record(id, node)?.report;
         (report.stamp == spec.files.sets.get(id)?.stamp).then_some(&report.status)
     }
 
-    /// Why a node cannot use a set, if it has reported that.
+    /// Why a node cannot use a file set, if it has reported an error.
     pub fn file_error(&self, spec: &Spec, id: &FileSetId, node: &NodeId) -> Option<&str> {
         match self.last_file_status(spec, id, node)? {
             FileStatus::Unfit(reason) => Some(reason),
@@ -238,7 +249,7 @@ impl State {
         }
     }
 
-    /// The resource that reads a set on a node, also after the document of the set has left git.
+    /// The resource that reads a file set on a node. This also works after the file set was removed from git.
     pub(crate) fn resource_using_files<'a>(
         &'a self,
         spec: &'a Spec,
@@ -254,9 +265,9 @@ impl State {
         }
     }
 
-    /// Records which resource reads each `Files` document that the next spec does not have.
+    /// For each file set that the next spec removes, records which resource reads it.
     pub(crate) fn record_file_users(&mut self, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_from_level(crate::STRICT_LEVEL).cloned() else {
+        let Some(current_spec) = self.spec_if_feature_level(crate::STRICT_LEVEL).cloned() else {
             return;
         };
         for (id, file_set) in current_spec.files.sets.iter().filter(|(id, _)| !next_spec.files.sets.contains_key(id)) {
@@ -266,8 +277,8 @@ impl State {
         }
     }
 
-    /// The node whose instance may load changed files now. Instances do so one after the other, the promoted one last,
-    /// and none follows one that failed.
+    /// The node whose instance may load changed files now. Instances load them one at a time, and the promoted one is
+    /// last. If one instance fails with the new files, no further instance loads them.
     pub fn next_node_for_files(&self, spec: &Spec, resource: &ResourceId) -> Option<NodeId> {
         let id = FileSetId::from(resource);
         let records = self.file_reports.get(&id)?;
@@ -280,7 +291,7 @@ impl State {
                 placements.push(&assignment.to);
             }
         }
-        let next = placements
+        let next_placement = placements
             .iter()
             .filter(|placement| self.file_status(spec, &id, &placement.node) == Some(&FileStatus::Outdated))
             .min_by_key(|placement| (placement.role == Role::Promoted, &placement.node))?;
@@ -290,11 +301,13 @@ impl State {
             return None;
         }
         for placement in &placements {
-            if placement.node != next.node && !self.is_steady_with_files(spec, resource, &id, &placement.node) {
+            if placement.node != next_placement.node
+                && !self.allows_next_file_update(spec, resource, &id, &placement.node)
+            {
                 return None;
             }
         }
-        Some(next.node.clone())
+        Some(next_placement.node.clone())
     }
 
     /// Whether an instance of a clone failed to start since the target was accepted, and has not recovered.
@@ -305,17 +318,18 @@ impl State {
         history.any(|(key, record)| {
             record.start_failed
                 && record.at_ms >= accepted_ms
-                && !self.is_steady_with_files(spec, resource, id, &key.node)
+                && !self.allows_next_file_update(spec, resource, id, &key.node)
         })
     }
 
-    /// Whether the instance on this node is no reason to keep changed files from the next one.
-    fn is_steady_with_files(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId, node: &NodeId) -> bool {
-        // A replica that cannot rejoin may need this very change on the primary.
+    /// Whether the instance on this node lets the next instance load changed files. Normally it must be healthy, and
+    /// its own files must not be on trial.
+    fn allows_next_file_update(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId, node: &NodeId) -> bool {
+        // A replica that cannot rejoin must not block the update: the primary may need the new files to let it rejoin.
         if spec.files.of_resource(resource).is_some_and(|file_set| self.needs_rejoin(file_set, resource, node)) {
             return true;
         }
-        self.claim_using_files(id, node).is_some_and(|(_, claim)| claim.is_steady())
+        self.claim_using_files(id, node).is_some_and(|(_, claim)| claim.is_running_and_idle())
             && self.file_status(spec, id, node).is_some_and(|status| *status != FileStatus::OnTrial)
     }
 
@@ -339,8 +353,8 @@ impl State {
             }
         }
         // These files are still on a node where the target does not want them.
-        for (id, nodes) in &self.file_reports {
-            for node in nodes.keys() {
+        for (id, records_by_node) in &self.file_reports {
+            for node in records_by_node.keys() {
                 if spec.files.sets.get(id).is_none_or(|file_set| !file_set.eligible_nodes.contains_key(node)) {
                     unsettled.extend(self.unsettled_files_on(spec, id, node));
                 }
@@ -349,7 +363,8 @@ impl State {
         unsettled
     }
 
-    /// How one file set differs from the target on one node. None: it does not, or the node cannot change it.
+    /// How one file set differs from the target on one node. None if it is up to date, or if the node cannot change it
+    /// now.
     fn unsettled_files_on<'a>(
         &'a self,
         spec: &Spec,
@@ -358,7 +373,8 @@ impl State {
     ) -> Option<UnsettledFiles<'a>> {
         let claim = self.claim_using_files(file_set, node).map(|(_, claim)| claim);
         let mut status = self.file_status(spec, file_set, node);
-        // A start has a new claim, for which there is no report yet. The error from before still explains the wait.
+        // A starting instance has a new claim, for which there is no report yet. An error that was reported before the
+        // claim still explains why the start waits.
         if status.is_none() && claim.is_some_and(|claim| claim.phase == Phase::Starting) {
             status =
                 self.last_file_status(spec, file_set, node).filter(|status| matches!(status, FileStatus::Unfit(_)));
@@ -372,7 +388,7 @@ impl State {
         Some(UnsettledFiles { file_set, node, status, in_use })
     }
 
-    /// Where the resources are, as templates see it.
+    /// The nodes on which each resource is placed, in the form that file templates use.
     pub fn resource_placements(&self) -> ServicePlacements {
         resource_placements_of(
             self.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to)),
@@ -384,15 +400,15 @@ impl State {
     }
 }
 
-/// The nodes of each resource by an assignment, as templates see them.
+/// Converts an assignment into the nodes of each resource, in the form that file templates use.
 pub fn resource_placements_of<'a>(
-    assigned: impl Iterator<Item = (&'a InstanceId, &'a AssignedPlacement)>,
-    has_arrived: impl Fn(&InstanceId, &AssignedPlacement) -> bool,
+    assignments: impl Iterator<Item = (&'a InstanceId, &'a AssignedPlacement)>,
+    runs_as_assigned: impl Fn(&InstanceId, &AssignedPlacement) -> bool,
 ) -> ServicePlacements {
     let mut placements = ServicePlacements::new();
-    for (instance, placement) in assigned {
+    for (instance, placement) in assignments {
         let resource_placement = placements.entry(instance.resource.clone()).or_default();
-        if placement.role != Role::Unpromoted && has_arrived(instance, placement) {
+        if placement.role != Role::Unpromoted && runs_as_assigned(instance, placement) {
             resource_placement.node.get_or_insert_with(|| placement.node.clone());
         }
         if let Err(index) = resource_placement.nodes.binary_search(&placement.node) {

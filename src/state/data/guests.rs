@@ -35,12 +35,13 @@ pub(crate) enum GuestChangeError<'a> {
 }
 
 impl State {
-    /// A guest as it was started, or as it will be if it has no claim.
+    /// The settings of a guest. If it has a claim, these are the settings it was started with. Otherwise they come from
+    /// the target.
     pub fn effective_guest(&self, name: &ResourceId) -> Option<&Arc<Guest>> {
-        if let Some(started) = self.started_guests.get(name)
+        if let Some(started_guest) = self.started_guests.get(name)
             && self.has_claims(name)
         {
-            return Some(started);
+            return Some(started_guest);
         }
         self.spec()?.guests.all.get(name)
     }
@@ -57,31 +58,34 @@ impl State {
         self.claims_of(resource).any(|(_, claim)| claim.phase.is_migrating())
     }
 
-    /// Whether the replica of one of a guest's disks is behind on this node.
+    /// Whether this node has an outdated replica of one of the guest's disks.
     fn has_stale_disk_on(&self, name: &ResourceId, node: &NodeId) -> bool {
         let Some(guest) = self.effective_guest(name) else { return false };
         guest.replicated_disks().any(|disk| self.disks.get(disk).is_some_and(|record| record.behind.contains_key(node)))
     }
 
-    /// Whether the target of a guest's migration has missed writes, so that the guest must not resume there.
+    /// Whether a guest is migrating to a node whose disk replica has missed writes. The guest must not resume there.
     pub fn is_migrating_to_stale_disk(&self, name: &ResourceId) -> bool {
         self.claims_of(name)
             .any(|(key, claim)| claim.phase == Phase::MigratingFrom && self.has_stale_disk_on(name, &key.node))
     }
 
-    /// Refuses a node that cannot write to the disks of a guest: it has no claim on the guest, or it is that end of a
-    /// migration at which the guest is paused.
-    pub(crate) fn check_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
+    /// Refuses a node that cannot be writing to the disks of a guest. Either the node has no claim on the guest, or the
+    /// guest is being migrated and is paused on this node.
+    pub(crate) fn check_disk_writer(&self, guest: &ResourceId, node: &NodeId) -> Result<(), Refusal> {
         let Some((key, node_claim)) = self.claims_of(guest).find(|(key, _)| key.node == *node) else {
             return Err(Refusal::NotAllowed { reason: format!("{node} has no claim on {guest}") });
         };
-        if self.claims_of(guest).any(|(_, other)| write_priority(other.phase) > write_priority(node_claim.phase)) {
+        if self
+            .claims_of(guest)
+            .any(|(_, other_claim)| disk_writer_rank(other_claim.phase) > disk_writer_rank(node_claim.phase))
+        {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
         Ok(())
     }
 
-    /// Refuses a claim on a guest whose disks cannot be used on that node now.
+    /// Refuses a claim on a guest whose disks cannot be used on the claiming node now.
     pub(crate) fn check_disks(&self, key: &ClaimKey) -> Result<(), Refusal> {
         let name = &key.instance.resource;
         let Some(spec) = self.spec().filter(|spec| spec.guests.all.contains_key(name)) else { return Ok(()) };
@@ -94,12 +98,12 @@ impl State {
         Ok(())
     }
 
-    /// Why a guest of this spec cannot start on any node until one of its disks is free.
+    /// Which disk keeps a guest from starting on any node, and why. None if all its disks are free.
     pub fn busy_disk<'a>(&'a self, spec: &'a Spec, name: &'a ResourceId) -> Option<BusyDisk<'a>> {
         let guest = spec.guests.all.get(name)?;
-        for (user, started) in &self.started_guests {
-            if user != name && self.shares_disk(started, guest) && self.has_claims(user) {
-                return Some(BusyDisk::InUse { user, guest: name });
+        for (other_name, started_guest) in &self.started_guests {
+            if other_name != name && self.shares_disk(started_guest, guest) && self.has_claims(other_name) {
+                return Some(BusyDisk::InUse { user: other_name, guest: name });
             }
         }
         for disk in guest.disks.keys() {
@@ -111,12 +115,12 @@ impl State {
     }
 
     /// Whether two guests have a disk in common. From [`STRICT_LEVEL`] on, equal paths count too.
-    fn shares_disk(&self, started: &Guest, guest: &Guest) -> bool {
-        if started.shares_a_disk(guest) {
+    fn shares_disk(&self, started_guest: &Guest, guest: &Guest) -> bool {
+        if started_guest.shares_a_disk(guest) {
             return true;
         }
         self.feature_level >= STRICT_LEVEL
-            && guest.disks.iter().any(|(id, disk)| started.has_disk_at(&disk.location.source_path(id)))
+            && guest.disks.iter().any(|(id, disk)| started_guest.has_disk_at(&disk.location.source_path(id)))
     }
 
     /// Records the settings with which a guest starts under a new claim. Does nothing for other resources.
@@ -133,8 +137,8 @@ impl State {
         self.raise_alarm_if_running_twice(ctx, name);
     }
 
-    /// Like [`State::record_started_guest`], for a guest that a probe found. It keeps settings that are already
-    /// recorded.
+    /// Records the target's settings for a guest that a probe found running, unless settings are already recorded for
+    /// it.
     pub(crate) fn record_found_guest(&mut self, ctx: &mut ApplyContext<'_>, name: &ResourceId) {
         let Some(guest) = self.target_guest(name) else { return };
         self.started_guests.entry(name.clone()).or_insert(guest);
@@ -182,13 +186,13 @@ impl State {
         next_spec: &'a Spec,
     ) -> Option<GuestChangeError<'a>> {
         let guest = &key.instance.resource;
-        let old = &self.definitions.get(&claim.definition)?.resource;
-        let new = next_spec.resources.get(guest)?;
-        if old.agent != new.agent {
-            return Some(GuestChangeError::AgentChanged { guest, agent: &old.agent });
+        let old_resource = &self.definitions.get(&claim.definition)?.resource;
+        let new_resource = next_spec.resources.get(guest)?;
+        if old_resource.agent != new_resource.agent {
+            return Some(GuestChangeError::AgentChanged { guest, agent: &old_resource.agent });
         }
-        if let Some(uuid) = old.params.get("uuid")
-            && !old.has_same_agent_and_params(new)
+        if let Some(uuid) = old_resource.params.get("uuid")
+            && !old_resource.has_same_agent_and_params(new_resource)
         {
             return Some(GuestChangeError::UuidChanged { guest, uuid });
         }
@@ -231,8 +235,9 @@ impl State {
     }
 }
 
-/// Of the claims on one guest, the one with the highest value belongs to the node that writes to its disks.
-fn write_priority(phase: Phase) -> u8 {
+/// Ranks the claims on one guest by their phase. The node whose claim has the highest rank is the one that writes to
+/// the guest's disks.
+fn disk_writer_rank(phase: Phase) -> u8 {
     match phase {
         Phase::Migrated => 0,
         Phase::Stopping => 1,

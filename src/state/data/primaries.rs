@@ -1,4 +1,5 @@
-//! Which replicas of a promotable resource have the data: the results of `promoteIf`, and who must run `rejoin`.
+//! Tracks which replicas of a promotable resource have the newest data, and which must run `rejoin`. The manifest's
+//! `promoteIf` command tells whether a replica is in sync with the primary.
 //!
 //! Invariants:
 //! - once a replica was promoted, no other is promoted before it has caught up with that one, unless an operator
@@ -7,7 +8,8 @@
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
 //!
 //! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
-//! failure at first only puts the replica in doubt. It counts once a later monitor shows that the primary still serves.
+//! failure at first only puts the replica in doubt. The replica counts as out of sync once a later monitor shows that
+//! the primary was still running.
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OpReport, Phase, Refusal, STRICT_LEVEL, State};
@@ -20,34 +22,40 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 /// A `promoteIf` may take this long before it counts as hanging, however short its interval is.
-const MIN_ANSWER_TIME: Duration = Duration::from_secs(5);
+const MIN_SYNC_CHECK_DEADLINE: Duration = Duration::from_secs(5);
 
-/// The last promotion of a resource, and which other replicas have caught up with it. It outlives reboots.
+/// The last promotion of a resource, and which other replicas have caught up with the primary since then. The record
+/// survives reboots.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct PrimaryRecord {
-    /// None: that machine's disk is gone, or the cluster cannot know which node was promoted last.
+    /// The node that was promoted last. None if that node's disk is gone, or if the cluster cannot know the node.
     pub node: Option<NodeId>,
+    /// The index of the log entry that recorded the promotion.
     pub since: LogIndex,
     /// The primary was demoted cleanly, so the other replicas have received its writes.
     pub demoted: bool,
     /// The nodes whose `promoteIf` has succeeded since the promotion.
     pub in_sync: BTreeSet<NodeId>,
-    /// The nodes that need no `rejoin`.
+    /// The nodes whose replica is set up to follow the current primary, so that it need not run `rejoin`.
     pub joined: BTreeSet<NodeId>,
-    /// The entry that last put each replica in doubt. Only a `promoteIf` that began after it ends the doubt.
+    /// For each replica that may be out of sync, the index of the log entry that raised the doubt. Only a successful
+    /// `promoteIf` that began after that entry ends the doubt.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub doubted_at: BTreeMap<NodeId, LogIndex>,
     /// Until when each node is known to have all writes, in ms since 1970.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub current_until_ms: BTreeMap<NodeId, u64>,
-    /// The nodes that may have writes which the primary lacks, because it was promoted while it was behind.
+    /// The nodes that may have writes which the primary lacks. This happens if the primary was promoted while it was
+    /// behind.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub diverged: BTreeSet<NodeId>,
-    /// The last definition of the resource, by which it is recognised if it returns to git under another name.
+    /// The digest of the resource's last definition. It identifies the resource if it is removed from git and added
+    /// again under another name.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub definition: Option<Digest>,
-    /// The resource has been out of git since the promotion, so people may have promoted another replica.
+    /// The resource was removed from git at some time since the promotion, so people may have promoted another replica
+    /// by hand.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub left_git: bool,
 }
@@ -68,8 +76,9 @@ impl PrimaryRecord {
         self.node.is_none() && self.in_sync.is_empty()
     }
 
-    /// The replicas that are in sync although they were doubted, with the entry of each doubt.
-    fn open_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
+    /// The replicas that still count as in sync but may not be, each with the index of the log entry that raised the
+    /// doubt.
+    fn unresolved_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.doubted_at
             .iter()
             .filter(|(node, _)| self.in_sync.contains(*node))
@@ -98,7 +107,8 @@ pub enum BehindReason {
     NeedsRejoin,
     NewestDataUnknown,
     NotCaughtUp,
-    /// Its `promoteIf` has said no, and the cluster does not know yet whether the primary was alive then.
+    /// The replica's `promoteIf` has failed, and the cluster does not know yet whether the primary was alive at that
+    /// time.
     Doubted,
 }
 
@@ -139,10 +149,10 @@ impl SyncCheckTiming {
             Some(monitor) if !monitor.interval.is_zero() => monitor.interval,
             Some(_) | None => OperationSettings::DEFAULT_INTERVAL,
         };
-        Self { interval, overdue: interval.max(MIN_ANSWER_TIME).min(timeout), timeout }
+        Self { interval, overdue: interval.max(MIN_SYNC_CHECK_DEADLINE).min(timeout), timeout }
     }
 
-    /// The greatest age of the last successful `promoteIf` of a replica that is in sync and not in doubt.
+    /// The longest possible time since the last successful `promoteIf` of a replica that counts as in sync.
     pub fn max_age(&self) -> Duration {
         self.interval + 2 * self.overdue
     }
@@ -178,7 +188,7 @@ impl State {
         if !primary.is_current(node) {
             return Some(BehindReason::NotCaughtUp);
         }
-        let is_doubted = primary.open_doubts().any(|(doubted_node, _)| doubted_node == node);
+        let is_doubted = primary.unresolved_doubts().any(|(doubted_node, _)| doubted_node == node);
         if is_doubted && self.serving_primary(resource).is_some() {
             return Some(BehindReason::Doubted);
         }
@@ -195,12 +205,14 @@ impl State {
         })
     }
 
-    /// The entry of the oldest doubt about a replica that a monitor under this claim would confirm.
+    /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
+    /// the log index of the oldest such doubt. A monitor that finds the primary alive confirms the doubt.
     pub fn unsettled_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
-        let oldest = self.primaries.get(resource)?.open_doubts().map(|(_, doubted_at)| doubted_at).min()?;
+        let oldest_doubt_index =
+            self.primaries.get(resource)?.unresolved_doubts().map(|(_, doubted_at)| doubted_at).min()?;
         let (serving_key, _) = self.serving_primary(resource)?;
-        if serving_key == key { Some(oldest) } else { None }
+        if serving_key == key { Some(oldest_doubt_index) } else { None }
     }
 
     /// Updates the record of a primary after a successful start, promotion or demotion.
@@ -223,7 +235,7 @@ impl State {
     }
 
     /// Whether the cluster records the primary of this resource. An existing record is updated even while the resource
-    /// has no file set, because a later commit may rely on it again.
+    /// has no file set, because a later commit may add one again.
     fn tracks_primary(&self, spec: &Spec, resource: &ResourceId) -> bool {
         spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
             || (self.feature_level >= STRICT_LEVEL && self.primaries.contains_key(resource))
@@ -231,44 +243,52 @@ impl State {
 
     /// Starts a new record with this node as the primary.
     pub(crate) fn record_promotion(&mut self, spec: &Spec, resource: &ResourceId, node: &NodeId) {
-        let old = self.primaries.remove(resource);
-        let mut new = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
+        let old_record = self.primaries.remove(resource);
+        let mut new_record = PrimaryRecord { node: Some(node.clone()), since: self.index, ..PrimaryRecord::default() };
         for (key, claim) in self.claims_of(resource).filter(|(_, claim)| claim.failure.is_none()) {
-            if claim.role == Role::Promoted || old.as_ref().is_none_or(|old| old.is_following(&key.node)) {
-                new.joined.insert(key.node.clone());
+            if claim.role == Role::Promoted
+                || old_record.as_ref().is_none_or(|old_record| old_record.is_following(&key.node))
+            {
+                new_record.joined.insert(key.node.clone());
             }
             if claim.role == Role::Promoted && key.node != *node {
-                new.in_sync.insert(key.node.clone());
+                new_record.in_sync.insert(key.node.clone());
             }
         }
-        new.joined.insert(node.clone());
+        new_record.joined.insert(node.clone());
         if self.feature_level >= STRICT_LEVEL {
-            new.definition = self.current_definitions.get(resource).copied();
-            if let Some(old) = old {
-                inherit_primary_record(&mut new, old, spec, resource);
+            new_record.definition = self.current_definitions.get(resource).copied();
+            if let Some(old_record) = old_record {
+                inherit_primary_record(&mut new_record, old_record, spec, resource);
             }
         }
-        self.primaries.insert(resource.clone(), new);
+        self.primaries.insert(resource.clone(), new_record);
     }
 
-    /// Records a promotion that hafen did not make: by hand in a maintenance, or before the resource had a file set.
+    /// Records a promotion that hafen did not record when it happened. It was made by hand during a maintenance, or
+    /// before the resource had a file set.
     pub(crate) fn detect_primary(&mut self, resource: &ResourceId) {
         let Some(spec) = self.spec().filter(|spec| self.tracks_primary(spec, resource)).cloned() else { return };
         let Some((key, claim)) = self.serving_primary(resource) else { return };
         let node = key.node.clone();
-        let Some(old) = self.primaries.get(resource) else { return self.record_promotion(&spec, resource, &node) };
+        let Some(old_record) = self.primaries.get(resource) else {
+            return self.record_promotion(&spec, resource, &node);
+        };
         // A primary that somebody stopped or demoted in a maintenance keeps its claim, with a failure.
         let is_sole_primary = self
             .claims_of(resource)
             .all(|(key, claim)| key.node == node || claim.role != Role::Promoted || claim.failure.is_some());
-        if !is_sole_primary || old.node.as_ref() == Some(&node) {
+        if !is_sole_primary || old_record.node.as_ref() == Some(&node) {
             return;
         }
-        // A replica that was found promoted accepts writes already, and no record says that another one should.
-        let is_unknown = claim.found_by_probe && (old.left_git || old.is_newest_data_unknown());
-        let is_chosen = self.feature_level >= STRICT_LEVEL && (is_unknown || self.is_unmanaged_on(resource, &node));
-        let in_sync = old.in_sync.contains(&node) && old.joined.contains(&node);
-        if is_chosen || in_sync || self.behind_reason(&spec, resource, &node).is_none() {
+        // A replica that a probe found promoted already accepts writes. Accept it as the primary if the record has no
+        // reliable information about another one.
+        let is_found_without_record =
+            claim.found_by_probe && (old_record.left_git || old_record.is_newest_data_unknown());
+        let is_promoted_by_hand =
+            self.feature_level >= STRICT_LEVEL && (is_found_without_record || self.is_unmanaged_on(resource, &node));
+        let is_in_sync = old_record.in_sync.contains(&node) && old_record.joined.contains(&node);
+        if is_promoted_by_hand || is_in_sync || self.behind_reason(&spec, resource, &node).is_none() {
             self.record_promotion(&spec, resource, &node);
         }
     }
@@ -283,17 +303,17 @@ impl State {
         began: LogIndex,
         is_in_sync: bool,
     ) -> Result<(), Refusal> {
-        let has_served_since = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
-        let is_unchanged = match self.claim_on(resource, node) {
+        let primary_ran_throughout = self.serving_primary(resource).is_some_and(|(_, claim)| claim.changed_at <= began);
+        let is_replica_unchanged = match self.claim_on(resource, node) {
             Some(claim) => claim.changed_at <= began && claim.role != Role::Promoted,
             None => !is_in_sync,
         };
-        if !has_served_since || !is_unchanged {
+        if !primary_ran_throughout || !is_replica_unchanged {
             return Err(Refusal::StaleObservation);
         }
         let is_strict = self.feature_level >= STRICT_LEVEL;
         let has_promote_if = self.spec().is_some_and(|spec| spec.files.has_promote_if(resource));
-        let answered_ms = self.earliest_sync_answer_ms(resource, self.proposal_time_ms(ctx));
+        let last_check_ms = self.earliest_sync_check_ms(resource, self.proposal_time_ms(ctx));
         let primary = self.primaries.get_mut(resource).ok_or(Refusal::StaleObservation)?;
         if is_strict && !is_in_sync {
             if !planted(Planted::DoubtIgnored) {
@@ -306,7 +326,7 @@ impl State {
                 return Err(Refusal::StaleObservation);
             }
             primary.doubted_at.remove(node);
-            primary.current_until_ms.insert(node.clone(), answered_ms);
+            primary.current_until_ms.insert(node.clone(), last_check_ms);
         }
         if !is_in_sync {
             mark_out_of_sync(ctx, primary, resource, node);
@@ -317,42 +337,42 @@ impl State {
         Ok(())
     }
 
-    /// Marks replicas in doubt as out of sync if this report shows that the primary was still alive when they failed
-    /// their `promoteIf`.
-    pub(crate) fn settle_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
+    /// Marks replicas whose `promoteIf` has failed as out of sync, if this report shows that the primary was still
+    /// alive after that failure.
+    pub(crate) fn confirm_sync_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let resource = &report.key.instance.resource;
-        let was_alive = match report.action {
+        let was_primary_alive = match report.action {
             ActionKind::Monitor => self.unsettled_doubt(&report.key).is_some(),
             ActionKind::Demote => self.claims.get(&report.key).is_some_and(|claim| claim.failure.is_none()),
             _ => false,
         };
-        if !was_alive {
+        if !was_primary_alive {
             return;
         }
         let Some(primary) = self.primaries.get_mut(resource) else { return };
-        let confirmed_doubts = primary.open_doubts().filter(|(_, doubted_at)| *doubted_at <= report.began);
+        let confirmed_doubts = primary.unresolved_doubts().filter(|(_, doubted_at)| *doubted_at <= report.began);
         let confirmed_doubts: Vec<NodeId> = confirmed_doubts.map(|(node, _)| node.clone()).collect();
         for node in &confirmed_doubts {
             mark_out_of_sync(ctx, primary, resource, node);
         }
     }
 
-    /// Puts replicas in doubt that cannot run `promoteIf`. While their primary serves, they are also marked as out of
-    /// sync. Called after every accepted command.
+    /// Marks the replicas that cannot run `promoteIf` as possibly out of sync. If their primary is running, they are
+    /// marked as definitely out of sync. Called after every accepted command.
     pub(crate) fn expire_in_sync(&mut self, ctx: &mut ApplyContext<'_>) {
         if self.feature_level < STRICT_LEVEL {
             return;
         }
-        // Each replica comes with whether its primary serves.
+        // Each element is a resource, the node of the replica, and whether the primary may be accepting writes.
         let mut doubted_replicas = Vec::new();
         for (resource, primary) in &self.primaries {
-            let is_unwatched = self.has_unwatched_primary(resource);
-            let primary_serves = is_unwatched || self.serving_primary(resource).is_some();
+            let is_primary_unwatched = self.has_unwatched_primary(resource);
+            let primary_serves = is_primary_unwatched || self.serving_primary(resource).is_some();
             let claimed_nodes = self.claims_of(resource).map(|(key, _)| &key.node);
             for node in claimed_nodes.chain(&primary.in_sync).filter(|node| primary.node.as_ref() != Some(*node)) {
-                let is_silent = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
+                let is_offline = !self.is_online(node) && !planted(Planted::SuspectStaysInSync);
                 let is_running = self.claim_on(resource, node).is_some_and(Claim::is_running);
-                if is_silent || is_unwatched || (primary_serves && !is_running) {
+                if is_offline || is_primary_unwatched || (primary_serves && !is_running) {
                     doubted_replicas.push((resource.clone(), node.clone(), primary_serves));
                 }
             }
@@ -366,8 +386,8 @@ impl State {
         }
     }
 
-    /// Whether a primary has failed, and hafen neither stops it nor has it fenced. It may accept writes again at any
-    /// time, and nobody runs `promoteIf` meanwhile.
+    /// Whether a primary has failed, and hafen neither stops it nor fences its node. Such a primary may accept writes
+    /// again at any time, and nobody runs `promoteIf` meanwhile.
     fn has_unwatched_primary(&self, resource: &ResourceId) -> bool {
         let Some(node) = self.primaries.get(resource).and_then(|primary| primary.node.as_ref()) else { return false };
         if !self.is_online(node) {
@@ -395,26 +415,27 @@ impl State {
         let served_resources: Vec<ResourceId> =
             self.primaries.keys().filter(|resource| self.serving_primary(resource).is_some()).cloned().collect();
         for resource in served_resources {
-            let answered_ms = self.earliest_sync_answer_ms(&resource, self.now_ms);
+            let last_check_ms = self.earliest_sync_check_ms(&resource, self.now_ms);
             let Some(primary) = self.primaries.get_mut(&resource) else { continue };
             for node in primary.node.iter().chain(&primary.in_sync) {
                 if !primary.doubted_at.contains_key(node) {
-                    primary.current_until_ms.insert(node.clone(), answered_ms);
+                    primary.current_until_ms.insert(node.clone(), last_check_ms);
                 }
             }
         }
     }
 
-    /// The earliest time at which the last `promoteIf` of a replica can have run, if it is in sync at `now_ms`.
-    fn earliest_sync_answer_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
+    /// The earliest possible time of the last successful `promoteIf` of a replica that is in sync at `now_ms`.
+    fn earliest_sync_check_ms(&self, resource: &ResourceId, now_ms: u64) -> u64 {
         let Some((_, definition)) = self.current_definition(resource) else { return 0 };
         now_ms.saturating_sub(SyncCheckTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
     }
 
-    /// Adapts the records to a new target. No record may claim more than the cluster goes on checking.
+    /// Adapts the records of primaries to a new target. If the target no longer checks something, for example because
+    /// `promoteIf` was removed, the record forgets it.
     pub(crate) fn reconcile_primaries(&mut self, spec: &Spec) {
         if self.feature_level < STRICT_LEVEL {
-            // A resource that has left git keeps its record, because it may return with its data.
+            // A resource that was removed from git keeps its record, because it may be added again with its data.
             self.primaries.retain(|resource, _| {
                 !spec.resources.contains_key(resource)
                     || spec.files.of_resource(resource).is_some_and(|file_set| file_set.promotable)
@@ -430,7 +451,8 @@ impl State {
                 continue;
             };
             primary.definition = Some(*digest);
-            // A resource without roles accepts writes wherever it runs.
+            // A resource that is no longer promotable accepts writes wherever it runs, so any node may have the newest
+            // data.
             if spec.clone_of(resource).is_none_or(|(_, clone)| clone.promotable.is_none()) {
                 primary.distrust();
             }
@@ -445,26 +467,32 @@ fn mark_out_of_sync(ctx: &mut ApplyContext<'_>, primary: &mut PrimaryRecord, res
     }
 }
 
-/// Keeps what is still true from the record of the previous promotion, and marks the nodes as diverged that may have
-/// writes which the new primary lacks.
-fn inherit_primary_record(new: &mut PrimaryRecord, old: PrimaryRecord, spec: &Spec, resource: &ResourceId) {
-    let was_current = new.node.as_ref().is_some_and(|node| old.is_current(node));
-    let is_newest_data_unknown = old.is_newest_data_unknown();
-    let mut diverged = old.diverged;
+/// Copies what is still true from the record of the previous promotion to the new record. Nodes that may have writes
+/// which the new primary lacks are marked as diverged.
+fn inherit_primary_record(
+    new_record: &mut PrimaryRecord,
+    old_record: PrimaryRecord,
+    spec: &Spec,
+    resource: &ResourceId,
+) {
+    let was_current = new_record.node.as_ref().is_some_and(|node| old_record.is_current(node));
+    let is_newest_data_unknown = old_record.is_newest_data_unknown();
+    let mut diverged = old_record.diverged;
     if !was_current && !planted(Planted::RejoinAfterLoss) {
         if is_newest_data_unknown && let Some(file_set) = spec.files.of_resource(resource) {
             diverged.extend(file_set.eligible_nodes.keys().cloned());
         }
-        diverged.extend(old.node.into_iter().chain(old.in_sync));
+        diverged.extend(old_record.node.into_iter().chain(old_record.in_sync));
     }
-    diverged.retain(|node| new.node.as_ref() != Some(node));
+    diverged.retain(|node| new_record.node.as_ref() != Some(node));
     if spec.files.has_promote_if(resource) {
-        new.joined.retain(|node| !diverged.contains(node));
+        new_record.joined.retain(|node| !diverged.contains(node));
     } else {
-        // Without `promoteIf` no replica is known to be current. One that follows the new primary has nothing to lose.
-        diverged.retain(|node| !new.joined.contains(node));
+        // Without `promoteIf`, no replica is known to be in sync. Assume that a replica which follows the new primary
+        // has not diverged.
+        diverged.retain(|node| !new_record.joined.contains(node));
     }
-    new.diverged = diverged;
-    new.current_until_ms = old.current_until_ms;
-    new.definition = new.definition.or(old.definition);
+    new_record.diverged = diverged;
+    new_record.current_until_ms = old_record.current_until_ms;
+    new_record.definition = new_record.definition.or(old_record.definition);
 }

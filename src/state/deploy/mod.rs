@@ -1,4 +1,4 @@
-//! The target: how a commit becomes the target, its trial, and what the forge is to learn about it.
+//! The target: how a commit becomes the target, its trial, and the commit statuses for the git hosting service.
 
 pub(crate) mod outbox;
 pub(crate) mod renames;

@@ -1,8 +1,9 @@
-//! Statuses of commits that a forge must receive. They are in the replicated state, so that a new leader continues to
-//! send them.
+//! Commit statuses that must be sent to the git hosting service (the forge). They are in the replicated state, so that
+//! a new leader continues to send them.
 //!
-//! Input → output: a commit that becomes the target, a status from the leader (`NoteStatus`), and the result of sending
-//! it (`StatusSent`) → the newest status of each of the last commits, and whether the forge has it.
+//! The outbox holds the newest status of each recent commit, and whether it was delivered. It changes when a commit
+//! becomes the target, when the leader sets a status (`NoteStatus`), and when the leader has tried to send one
+//! (`StatusSent`).
 //!
 //! Invariants:
 //! - a status is forgotten when there is a newer one for the same commit. If there are too many commits, an event names
@@ -19,22 +20,22 @@ use hafen_model::{CommitState, ForgeReportTarget, Incarnation, Revision, StatusD
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// From this feature level on, commands of the outbox may be proposed.
+/// From this feature level on, the cluster reports commit statuses to the git hosting service.
 pub const OUTBOX_LEVEL: u32 = 2;
-/// How many commits keep a status: the target, commits that it replaced, and commits that were refused since.
+/// For how many commits the outbox stores a status. These are the target, earlier targets, and refused commits.
 const MAX_COMMITS: usize = 8;
-/// The most characters of a status text or a reason. Forges show 140.
+/// The maximum length of a status text or an error message, in characters. Git hosting services show 140.
 pub const MAX_STATUS_CHARS: usize = 200;
 
 /// The statuses of commits, and whether sending them works.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct Outbox {
-    /// The number of the newest status. Numbers are never reused.
+    /// The sequence number of the newest status. Numbers are never reused.
     #[serde(rename = "last")]
     pub last_number: u64,
     #[serde(rename = "words")]
     pub statuses: BTreeMap<Revision, CommitStatusEntry>,
-    /// Set while the forge accepts no status: since when, and why.
+    /// Since when and why sending statuses fails. None while sending works.
     pub failing: Option<OutboxFailure>,
 }
 
@@ -45,7 +46,7 @@ pub struct CommitStatusEntry {
     pub state: CommitState,
     /// One line for people. It never contains a secret.
     pub text: String,
-    /// When the cluster began to follow the commit, or refused it, in agreed time.
+    /// When the commit became the target or was refused, by the cluster's shared clock.
     pub since_ms: u64,
     #[serde(rename = "told")]
     pub delivery: DeliveryState,
@@ -54,9 +55,9 @@ pub struct CommitStatusEntry {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DeliveryState {
     NotYet,
-    /// The forge confirmed that it has the status.
+    /// The git hosting service confirmed that it has the status.
     Yes,
-    /// The forge does not know the commit, so the status is not sent again.
+    /// The git hosting service does not know the commit, so the status is not sent again.
     Never,
 }
 
@@ -78,20 +79,20 @@ impl Outbox {
 }
 
 impl State {
-    /// The forge that receives statuses, by the manifests of the target.
+    /// The git hosting service that receives commit statuses, as the target's manifests configure it.
     pub fn forge_config(&self) -> Option<&ForgeReportTarget> {
         self.spec()?.cluster.source.as_ref()?.report.as_ref()
     }
 
-    /// Updates the statuses after a change of the target. The new target is pending. The old one failed if the cluster
-    /// returned from it, and is superseded if it was still pending.
+    /// Updates the commit statuses after a change of the target. The new target becomes pending. The old target becomes
+    /// failed if it was rolled back, or superseded if it was still pending.
     pub(crate) fn update_commit_statuses(&mut self, ctx: &mut ApplyContext<'_>, previous_revision: Option<&Revision>) {
         if self.feature_level < OUTBOX_LEVEL {
             return;
         }
         if self.forge_config().is_none() {
-            // Keep the last number: the result of a status that is being sent must not be taken for the result of a
-            // later one.
+            // Empty the outbox, but keep its sequence number. A status may still be in flight, and its result must not
+            // be mistaken for the result of a later status.
             self.outbox = Outbox { last_number: self.outbox.last_number, ..Outbox::default() };
             return;
         }
@@ -99,20 +100,25 @@ impl State {
         if let Some(previous_revision) = previous_revision {
             self.close_commit_status(ctx, previous_revision, &current_revision);
         }
-        // When the cluster returns to an earlier commit, that commit starts with a new status.
+        // After a rollback, the commit already has an old status. Remove it, so that `since_ms` starts again.
         self.outbox.statuses.remove(&current_revision);
         self.set_commit_status(ctx, &current_revision, CommitState::Pending, "the cluster is on its way there");
     }
 
     /// Gives a commit that is no longer the target its final status, unless it has one.
-    fn close_commit_status(&mut self, ctx: &mut ApplyContext<'_>, previous: &Revision, current: &Revision) {
-        let Some(status) = self.outbox.statuses.get(previous) else { return };
-        if let Some(held) = self.rollout.held.iter().find(|held| held.revision == *previous) {
-            let text = format!("back to {}: {}", current.short(), held.reason);
-            self.set_commit_status(ctx, previous, CommitState::Failure, &text);
+    fn close_commit_status(
+        &mut self,
+        ctx: &mut ApplyContext<'_>,
+        previous_revision: &Revision,
+        current_revision: &Revision,
+    ) {
+        let Some(status) = self.outbox.statuses.get(previous_revision) else { return };
+        if let Some(held) = self.rollout.held.iter().find(|held| held.revision == *previous_revision) {
+            let text = format!("back to {}: {}", current_revision.short(), held.reason);
+            self.set_commit_status(ctx, previous_revision, CommitState::Failure, &text);
         } else if status.state == CommitState::Pending {
-            let text = format!("{} came before the cluster was healthy", current.short());
-            self.set_commit_status(ctx, previous, CommitState::Superseded, &text);
+            let text = format!("{} came before the cluster was healthy", current_revision.short());
+            self.set_commit_status(ctx, previous_revision, CommitState::Superseded, &text);
         }
     }
 
@@ -143,7 +149,8 @@ impl State {
         self.check_leader(leader)?;
         let now_ms = self.now_ms;
         let Some(provider) = self.forge_config().map(|config| config.provider) else { return Ok(()) };
-        // None if there is a newer status. Then the answer only shows that the forge can be reached.
+        // None if a newer status has replaced the one that was sent. Then the result only shows whether the git hosting
+        // service is reachable.
         let status = self.outbox.statuses.get_mut(revision).filter(|status| status.number == number);
         match delivery {
             StatusDelivery::Failing(reason) => {
@@ -199,8 +206,7 @@ impl State {
         }
     }
 
-    /// Forgets one status: the oldest that the forge has, or else the oldest that waits. The target's status is never
-    /// forgotten.
+    /// Removes the oldest delivered status, or else the oldest unsent one. The target's status is never removed.
     fn drop_oldest_status(&mut self, ctx: &mut ApplyContext<'_>) {
         let target = self.target.as_ref().map(|target| &target.revision);
         let other_statuses = self.outbox.statuses.iter().filter(|(revision, _)| Some(*revision) != target);

@@ -1,8 +1,8 @@
-//! Lets what the cluster knows about a service follow it when a commit renames or regroups it: overrides, failures, and
-//! which replica has the data.
+//! Moves the records of a service to its new name when a commit renames it or changes its group. These records are
+//! overrides, failures, and which replica has the newest data.
 //!
-//! Claims do not follow, because an agent may derive its files from the name of its resource. The service stops under
-//! the previous name and starts under the new one.
+//! Claims are not moved, because an agent may derive its files from the name of its resource. The service stops under
+//! the old name and starts under the new one.
 //!
 //! Invariant: a commit never takes a service out of a maintenance or a stop that an operator has set.
 
@@ -11,10 +11,10 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{InstanceId, Resource, ResourceId, Role, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The new name of each renamed resource about which the cluster knows something.
+/// Maps the old name of a renamed resource to its new name. It has only resources with records that must be moved.
 pub type Renames = BTreeMap<ResourceId, ResourceId>;
 
-/// Why the cluster cannot let its records follow a commit.
+/// Why a commit is refused: the records of a resource cannot be moved safely to its new name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum RenameError {
     #[error(
@@ -30,7 +30,7 @@ pub enum RenameError {
     BeingPromoted { old: ResourceId, new: ResourceId },
 }
 
-/// Knowledge about a service that must not be lost.
+/// The kinds of records about a service that a rename must not lose.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum ServiceRecordKind {
     #[error("has replicas of which only some have the newest data")]
@@ -45,7 +45,7 @@ impl State {
     /// The resources that the next spec has under another name.
     pub fn detect_renames(&self, next_spec: &Spec) -> Result<Renames, RenameError> {
         let mut renames = Renames::new();
-        let Some(spec) = self.spec_from_level(STRICT_LEVEL) else { return Ok(renames) };
+        let Some(spec) = self.spec_if_feature_level(STRICT_LEVEL) else { return Ok(renames) };
         for (old, record) in self.resources_with_records(spec) {
             let Some(resource) = self.last_definition(spec, &old) else { continue };
             if next_spec
@@ -55,11 +55,11 @@ impl State {
             {
                 continue;
             }
-            let candidates = same_services(spec, next_spec, &old, resource);
+            let candidates = rename_candidates(spec, next_spec, &old, resource);
             if let [new] = candidates[..]
                 && !spec.resources.contains_key(new)
                 && !next_spec.resources.contains_key(&old)
-                && !renames.values().any(|taken| taken == new)
+                && !renames.values().any(|taken_name| taken_name == new)
             {
                 self.check_renamable(&old, new)?;
                 renames.insert(old, new.clone());
@@ -74,8 +74,8 @@ impl State {
         Ok(renames)
     }
 
-    /// The resources that have records which would follow a rename. The value is the kind of a record that must not be
-    /// lost, if there is one.
+    /// The resources that have failures, overrides or a recorded primary, which a rename would have to move. The value
+    /// is set if one of these records must not be lost, and gives its kind.
     fn resources_with_records(&self, spec: &Spec) -> BTreeMap<ResourceId, Option<ServiceRecordKind>> {
         let mut records = BTreeMap::new();
         for name in self.failed_resources().chain(&self.halted) {
@@ -102,7 +102,8 @@ impl State {
         records
     }
 
-    /// The definition of a resource in the target, or the last one that it had if it is replicated and has left git.
+    /// The definition of a resource in the target. For a replicated resource that was removed from git, its last
+    /// definition.
     fn last_definition<'a>(&'a self, spec: &'a Spec, name: &ResourceId) -> Option<&'a Resource> {
         if let Some(resource) = spec.resources.get(name) {
             return Some(resource);
@@ -111,8 +112,8 @@ impl State {
         Some(&self.definitions.get(&digest)?.resource)
     }
 
-    /// Refuses to rename a replicated resource while a promotion may happen under its previous name, because the record
-    /// of its primary would miss that.
+    /// Refuses to rename a replicated resource while a replica may still be promoted under the old name. The record of
+    /// the primary would miss that promotion after it has moved to the new name.
     fn check_renamable(&self, old: &ResourceId, new: &ResourceId) -> Result<(), RenameError> {
         if !self.primaries.contains_key(old) {
             return Ok(());
@@ -130,44 +131,46 @@ impl State {
 
     /// Moves overrides and records to the names of the next spec. Call it while the previous spec is still the target.
     pub(crate) fn apply_renames(&mut self, next_spec: &Spec) {
-        let Some(spec) = self.spec_from_level(STRICT_LEVEL).cloned() else { return };
+        let Some(spec) = self.spec_if_feature_level(STRICT_LEVEL).cloned() else { return };
         let renames = self.detect_renames(next_spec).unwrap_or_default();
         if !planted(Planted::RenameEndsOverride) {
             self.rename_overrides(&spec, next_spec, &renames);
         }
-        for (old, new) in &renames {
+        for (old_name, new_name) in &renames {
             if !planted(Planted::RenameForgetsReplicas) {
-                self.rename_primary(old, new);
+                self.rename_primary(old_name, new_name);
             }
-            if self.halted.remove(old) {
-                self.halted.insert(new.clone());
+            if self.halted.remove(old_name) {
+                self.halted.insert(new_name.clone());
             }
-            if let Some(node) = self.fenced_for_stop.remove(old) {
-                self.fenced_for_stop.insert(new.clone(), node);
+            if let Some(node) = self.fenced_for_stop.remove(old_name) {
+                self.fenced_for_stop.insert(new_name.clone(), node);
             }
-            if let Some(old_resource) = spec.resources.get(old)
-                && let Some(new_resource) = next_spec.resources.get(new)
+            if let Some(old_resource) = spec.resources.get(old_name)
+                && let Some(new_resource) = next_spec.resources.get(new_name)
                 && old_resource.has_same_run_settings(new_resource)
             {
-                self.rename_history(old, new);
+                self.rename_history(old_name, new_name);
             }
         }
     }
 
-    fn rename_primary(&mut self, old: &ResourceId, new: &ResourceId) {
-        let Some(mut primary) = self.primaries.remove(old) else { return };
-        // Nobody runs `promoteIf` under the previous name, and the primary accepts writes until it has stopped.
-        if self.claims_of(old).any(|(_, claim)| claim.role == Role::Promoted && claim.failure.is_none()) {
+    fn rename_primary(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
+        let Some(mut primary) = self.primaries.remove(old_name) else { return };
+        // The old primary accepts writes until it has stopped, and nobody runs `promoteIf` under the old name. So the
+        // other replicas can no longer count as in sync.
+        if self.claims_of(old_name).any(|(_, claim)| claim.role == Role::Promoted && claim.failure.is_none()) {
             primary.in_sync.clear();
         }
-        self.primaries.insert(new.clone(), primary);
+        self.primaries.insert(new_name.clone(), primary);
     }
 
-    fn rename_history(&mut self, old: &ResourceId, new: &ResourceId) {
-        let keys: Vec<ClaimKey> = self.history.keys().filter(|key| key.instance.resource == *old).cloned().collect();
+    fn rename_history(&mut self, old_name: &ResourceId, new_name: &ResourceId) {
+        let keys: Vec<ClaimKey> =
+            self.history.keys().filter(|key| key.instance.resource == *old_name).cloned().collect();
         for key in keys {
             let Some(record) = self.history.remove(&key) else { continue };
-            let instance = InstanceId { resource: new.clone(), number: key.instance.number };
+            let instance = InstanceId { resource: new_name.clone(), number: key.instance.number };
             self.history.insert(ClaimKey { instance, node: key.node }, record);
         }
     }
@@ -180,12 +183,12 @@ impl State {
             let members = spec.primitives_of(name).into_iter().map(|member| renames.get(member).unwrap_or(member));
             let members: BTreeSet<&ResourceId> = members.collect();
             let successor = successor_of(spec, next_spec, name, &members);
-            let covered = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
-            let mut uncovered = Vec::new();
-            for member in members.iter().filter(|member| !covered.contains(*member)) {
+            let covered_members = successor.map(|name| next_spec.primitives_of(name)).unwrap_or_default();
+            let mut uncovered_members = Vec::new();
+            for member in members.iter().filter(|member| !covered_members.contains(*member)) {
                 let stays_in_maintenance = override_.kind == OverrideKind::Maintenance && self.has_claims(member);
                 if next_spec.resources.contains_key(*member) || stays_in_maintenance {
-                    uncovered.push((*member).clone());
+                    uncovered_members.push((*member).clone());
                 }
             }
             match successor {
@@ -193,15 +196,17 @@ impl State {
                     self.overrides
                         .insert(id, Override { scope: OverrideScope::Resource(name.clone()), ..override_.clone() });
                 }
-                // Everything has left git. The override waits for a rollback that brings it back.
-                None if uncovered.is_empty() || uncovered == [name.clone()] => continue,
+                // All services of the override were removed from git. Keep the override, because a rollback may bring
+                // them back.
+                None if uncovered_members.is_empty() || uncovered_members == [name.clone()] => continue,
                 None => {
                     self.overrides.remove(&id);
                 }
             }
-            // A move binds a group by its first member, so it says nothing about a member that leaves.
+            // A `Move` override of a group applies only to its first member, so a member that leaves the group does not
+            // inherit it.
             if !matches!(override_.kind, OverrideKind::Move { .. }) {
-                for member in uncovered {
+                for member in uncovered_members {
                     self.add_override(Override { scope: OverrideScope::Resource(member), ..override_.clone() });
                 }
             }
@@ -210,23 +215,24 @@ impl State {
 
     /// Adds an override unless an equal one exists.
     fn add_override(&mut self, new_override: Override) {
-        let exists =
-            self.overrides.values().any(|old| old.scope == new_override.scope && old.kind == new_override.kind);
-        if !exists {
+        let is_duplicate = self.overrides.values().any(|existing_override| {
+            existing_override.scope == new_override.scope && existing_override.kind == new_override.kind
+        });
+        if !is_duplicate {
             self.last_override.0 += 1;
             self.overrides.insert(self.last_override, new_override);
         }
     }
 
-    /// The name that this spec has for a service which still has a claim under a name that has left git.
+    /// The new name, in this spec, of a renamed service that still has a claim under its `old` name.
     pub fn renamed_to<'s>(&self, spec: &'s Spec, old: &ResourceId) -> Option<&'s ResourceId> {
         if spec.resources.contains_key(old) {
             return None;
         }
         let (_, claim) = self.claims_of(old).next()?;
-        let pinned = &self.definitions.get(&claim.definition)?.resource;
+        let claimed_definition = &self.definitions.get(&claim.definition)?.resource;
         for (name, resource) in &spec.resources {
-            if spec.is_same_service(pinned, resource) && !self.has_claims(name) {
+            if spec.is_same_service(claimed_definition, resource) && !self.has_claims(name) {
                 return Some(name);
             }
         }
@@ -234,16 +240,22 @@ impl State {
     }
 }
 
-/// The other names that this service may have in the next spec. If some have equal parameters, only those count.
-fn same_services<'n>(spec: &Spec, next_spec: &'n Spec, old: &ResourceId, resource: &Resource) -> Vec<&'n ResourceId> {
+/// The candidates for the new name of the resource `old` in the next spec. If some candidates have exactly the same
+/// parameters, only those are returned.
+fn rename_candidates<'n>(
+    spec: &Spec,
+    next_spec: &'n Spec,
+    old: &ResourceId,
+    resource: &Resource,
+) -> Vec<&'n ResourceId> {
     let mut same_service_names = Vec::new();
     let mut equal_param_names = Vec::new();
-    for (name, new) in next_spec.resources.iter().filter(|(name, _)| *name != old) {
+    for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| *name != old) {
         let existed_before =
-            spec.resources.get(name).is_some_and(|old_resource| next_spec.is_same_service(old_resource, new));
-        if !existed_before && next_spec.is_same_service(resource, new) {
+            spec.resources.get(name).is_some_and(|old_resource| next_spec.is_same_service(old_resource, new_resource));
+        if !existed_before && next_spec.is_same_service(resource, new_resource) {
             same_service_names.push(name);
-            if new.params == resource.params {
+            if new_resource.params == resource.params {
                 equal_param_names.push(name);
             }
         }
@@ -251,7 +263,7 @@ fn same_services<'n>(spec: &Spec, next_spec: &'n Spec, old: &ResourceId, resourc
     if equal_param_names.is_empty() { same_service_names } else { equal_param_names }
 }
 
-/// A new resource that may be a removed one with other parameters.
+/// A new resource in the next spec that may be the removed resource `old`, renamed and with other parameters.
 fn possible_successor<'n>(
     spec: &Spec,
     next_spec: &'n Spec,
@@ -262,18 +274,21 @@ fn possible_successor<'n>(
         return None;
     }
     let agent = &spec.resources.get(old)?.agent;
-    for (name, new) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
-        let is_similar =
-            new.agent == *agent || (record == ServiceRecordKind::Replication && next_spec.files.has_promote_if(name));
-        let mut removed = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
-        if is_similar && !removed.any(|(_, other)| next_spec.is_same_service(other, new)) {
+    for (name, new_resource) in next_spec.resources.iter().filter(|(name, _)| !spec.resources.contains_key(*name)) {
+        let is_similar = new_resource.agent == *agent
+            || (record == ServiceRecordKind::Replication && next_spec.files.has_promote_if(name));
+        let mut removed_resources = spec.resources.iter().filter(|(name, _)| !next_spec.resources.contains_key(*name));
+        if is_similar
+            && !removed_resources.any(|(_, removed_resource)| next_spec.is_same_service(removed_resource, new_resource))
+        {
             return Some(name);
         }
     }
     None
 }
 
-/// What a resource, group or clone is called in the next spec. `members`: its resources, by their next names.
+/// The name of a resource, group or clone in the next spec. `members` are the resources that it contains, under their
+/// new names.
 fn successor_of<'n>(
     spec: &Spec,
     next_spec: &'n Spec,

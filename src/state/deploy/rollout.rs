@@ -1,16 +1,16 @@
-//! Whether a commit turned out well: its confirmation within a deadline, and the return to an earlier commit.
+//! The trial of a new commit: its confirmation within a deadline, or the rollback to an earlier commit.
 //!
 //! If `Cluster.spec.confirmation` is set, a new target is on trial. The leader confirms it when everything is healthy
-//! ([`Command::Confirm`](crate::Command)), or a person confirms it. If the deadline passes first, the cluster returns
-//! to the last good target. The commit that it returned from is held: the same manifests are refused until a person
-//! releases them. The `main` branch in git is not changed, because that would rewrite people's history.
+//! ([`Command::Confirm`](crate::Command)), or an operator confirms it. If the deadline passes first, the cluster rolls
+//! back to the last good target. The bad commit is then held: the same manifests are refused until an operator releases
+//! them. The `main` branch in git is not changed, because that would rewrite people's history.
 //!
 //! Input: commands → output: [`Rollout`], and possibly another target.
 //!
 //! Invariants:
-//! - the cluster returns only to a target that was good. Its spec is kept here, so no git is needed;
-//! - one return never causes another;
-//! - the cluster never returns to a target that was on trial and was not confirmed, or that never took effect.
+//! - the cluster rolls back only to a target that was good. Its spec is in the state, so no git is needed;
+//! - one rollback never causes another;
+//! - the cluster never rolls back to a target that was on trial and was not confirmed, or that never took effect.
 //!
 //! Deliberately absent: what healthy means (`reconcile` asks the leader's plan), and git (`daemon`).
 
@@ -24,26 +24,28 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How many held revisions are kept. The oldest is forgotten first. People do not try this many commits in one night.
-const MAX_HELD: usize = 16;
+/// How many rolled-back commits are remembered, so that their manifests can be refused. The oldest is forgotten first.
+const MAX_HELD_REVISIONS: usize = 16;
 
-/// The trial of the target, and the revisions from which the cluster returned.
+/// The trial of the target, and the commits that were rolled back.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Rollout {
     pub trial: Trial,
-    /// The revisions from which the cluster returned, oldest first.
+    /// The commits that were rolled back, oldest first. Their manifests are refused until an operator releases them.
     pub held: Vec<HeldRevision>,
     /// The commit to which `main` in git points, if it is not the target.
     #[serde(rename = "tip")]
     pub git_tip: Option<Revision>,
-    /// Set until the target has taken effect. It holds the resources that do not count against the target. This field
-    /// and those below are stored in a section (`sections`).
+    /// `Some` until the target has taken effect. It lists the resources that were unhealthy before the commit, so that
+    /// the target is not blamed for them. This field and those below are stored separately, by `storage::sections`.
     #[serde(skip)]
     pub untried: Option<BTreeSet<ResourceId>>,
-    /// The next tick sets the deadline of the trial, because only the leader's clock is trusted with it.
+    /// True while the deadline of the trial still has to be set. The next `Tick` sets it, because only the leader's
+    /// clock is trusted.
     #[serde(skip)]
     pub deadline_pending: bool,
-    /// Resources that were found running, and that the last good target does not have.
+    /// Resources that a probe found already running, and that the last good target does not have. A rollback must not
+    /// stop them.
     #[serde(skip)]
     pub taken_over: BTreeSet<ResourceId>,
 }
@@ -55,13 +57,13 @@ pub enum Trial {
     #[default]
     Off,
     On {
-        /// The deadline, in agreed time.
+        /// The deadline of the trial, by the cluster's shared clock.
         until_ms: u64,
         by: ConfirmedBy,
-        /// Resources that did not run before the change either, and that the commit did not change. They do not count
-        /// against the target.
+        /// Resources that were already unhealthy before the commit, and that the commit did not change. They cannot
+        /// make the trial fail.
         excused: BTreeSet<ResourceId>,
-        /// The cluster returned to this target. It was good before, and there is no earlier target to return to.
+        /// True if a rollback restored this target. If its trial fails, there is no further rollback.
         #[serde(rename = "returned")]
         is_rollback: bool,
     },
@@ -69,7 +71,7 @@ pub enum Trial {
         by: String,
         at_ms: u64,
     },
-    /// The target was not confirmed in time, and the cluster could not return to a good one.
+    /// The target was not confirmed in time, and the cluster could not roll back.
     Failed {
         #[serde(rename = "why")]
         reason: String,
@@ -83,7 +85,7 @@ struct OverdueTrial {
     is_rollback: bool,
 }
 
-/// A revision from which the cluster returned.
+/// A commit that was rolled back. Its manifests are refused until an operator releases them.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct HeldRevision {
     pub revision: Revision,
@@ -97,7 +99,8 @@ pub struct HeldRevision {
 }
 
 impl Rollout {
-    /// Resources that do not count against the target. None: the target is not on trial, and has taken effect.
+    /// The resources that need not be healthy, because they were unhealthy before the commit. None if the target has
+    /// taken effect and is not on trial.
     pub fn excused(&self) -> Option<&BTreeSet<ResourceId>> {
         match &self.trial {
             Trial::On { excused, .. } | Trial::Failed { excused, .. } => Some(excused),
@@ -113,7 +116,8 @@ impl Rollout {
         }
     }
 
-    /// When the trial needs a tick. None: there is no trial, or its deadline has passed already.
+    /// When the leader must next advance the cluster's clock for the trial. None if there is no trial, or if its
+    /// deadline has passed.
     pub(crate) fn next_tick_ms(&self, now_ms: u64) -> Option<u64> {
         if self.deadline_pending {
             return Some(now_ms);
@@ -121,7 +125,7 @@ impl Rollout {
         self.until_ms().filter(|until_ms| *until_ms > now_ms)
     }
 
-    /// The held revision whose manifests mean the same as this spec.
+    /// The rolled-back commit whose manifests are equivalent to this spec, if there is one.
     pub fn matching_hold(&self, spec: &Spec) -> Option<&HeldRevision> {
         if self.held.is_empty() {
             return None;
@@ -130,16 +134,16 @@ impl Rollout {
         self.held.iter().rev().find(|held| held.semantic_digest == semantic_digest)
     }
 
-    /// Holds a revision, in place of earlier holds of the same revision or the same manifests.
+    /// Remembers a rolled-back commit. Replaces earlier records of the same commit or of equivalent manifests.
     fn hold(&mut self, held: HeldRevision) {
-        if self.held.len() >= MAX_HELD {
+        if self.held.len() >= MAX_HELD_REVISIONS {
             self.held.remove(0);
         }
         self.held.retain(|other| other.revision != held.revision && other.semantic_digest != held.semantic_digest);
         self.held.push(held);
     }
 
-    /// Whether the cluster may return to the current target after it was replaced.
+    /// Whether the current target may serve as the destination of a later rollback.
     fn is_good(&self) -> bool {
         if self.untried.is_some() {
             return false;
@@ -172,23 +176,23 @@ impl State {
     /// Resources that should run, but do not. The next target is not blamed for them.
     fn unhealthy_resources(&self) -> BTreeSet<ResourceId> {
         let Some(spec) = self.spec() else { return BTreeSet::new() };
-        let mut unhealthy = BTreeSet::new();
+        let mut unhealthy_names = BTreeSet::new();
         for (name, resource) in &spec.resources {
             let is_running = self.has_claims(name) && self.claims_of(name).all(|(_, claim)| claim.is_running());
             if resource.target_role != TargetRole::Stopped && !is_running {
-                unhealthy.insert(name.clone());
+                unhealthy_names.insert(name.clone());
             }
         }
         for files in self.unsettled_files() {
             if files.is_behind() && !files.is_under_way() {
-                unhealthy.insert(files.file_set.name().into());
+                unhealthy_names.insert(files.file_set.name().into());
             }
         }
-        unhealthy
+        unhealthy_names
     }
 
-    /// Called before the target is replaced: keeps it as the last good one if it is good. Returns the resources that
-    /// are unhealthy under it, with their definitions.
+    /// Removes the current target before a new one is set, and stores it as `last_good` if it was good. Returns the
+    /// resources that are unhealthy at this moment, with the digests of their definitions.
     pub(crate) fn retire_target(&mut self) -> BTreeMap<ResourceId, Digest> {
         let mut unhealthy_definitions = BTreeMap::new();
         for name in self.unhealthy_resources() {
@@ -214,22 +218,22 @@ impl State {
         unhealthy_definitions: BTreeMap<ResourceId, Digest>,
         is_rollback: bool,
     ) {
-        let mut excused = BTreeSet::new();
+        let mut excused_resources = BTreeSet::new();
         for (name, digest) in unhealthy_definitions {
             if self.current_definitions.get(&name) == Some(&digest) {
-                excused.insert(name);
+                excused_resources.insert(name);
             }
         }
         let is_strict = self.feature_level >= STRICT_LEVEL;
-        self.rollout.untried = if is_strict && !is_rollback { Some(excused.clone()) } else { None };
-        // Nodes with older versions do not store the trial.
+        self.rollout.untried = if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
+        // Older hafen versions cannot store a trial, so it needs a sufficient feature level.
         if let Some(confirmation) = spec.cluster.confirmation
             && self.feature_level >= RELOAD_LEVEL
         {
             self.rollout.trial = Trial::On {
                 until_ms: self.proposal_time_ms(ctx).saturating_add(confirmation.deadline.as_millis() as u64),
                 by: if is_rollback { ConfirmedBy::Health } else { confirmation.by },
-                excused,
+                excused: excused_resources,
                 is_rollback,
             };
             self.rollout.deadline_pending = is_strict;
@@ -239,8 +243,8 @@ impl State {
         }
     }
 
-    /// Sets the deadline of a trial from the agreed time, if the trial is waiting for a tick to do that.
-    pub(crate) fn set_deadline(&mut self) {
+    /// Sets the deadline of the trial from the cluster's shared clock, if `deadline_pending` asks for that.
+    pub(crate) fn set_trial_deadline(&mut self) {
         if !std::mem::take(&mut self.rollout.deadline_pending) {
             return;
         }
@@ -250,16 +254,17 @@ impl State {
         }
     }
 
-    /// Gives a trial its whole time again when an override ends that may have kept the target from taking effect.
+    /// Restarts the timer of the trial when a maintenance or stop override ends. That override may have kept the target
+    /// from taking effect.
     pub(crate) fn extend_trial_after(&mut self, ended_override: &Override) {
-        let may_defer = matches!(ended_override.kind, OverrideKind::Maintenance | OverrideKind::Stop);
-        if may_defer && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
+        let may_have_delayed_target = matches!(ended_override.kind, OverrideKind::Maintenance | OverrideKind::Stop);
+        if may_have_delayed_target && self.rollout.untried.is_some() && self.rollout.until_ms().is_some() {
             self.rollout.deadline_pending = true;
         }
     }
 
     /// Records a resource that a probe found running and healthy. A rollback must not stop what ran before the commit.
-    pub(crate) fn record_taken_over(&mut self, resource: &ResourceId) {
+    pub(crate) fn record_found_resource(&mut self, resource: &ResourceId) {
         let is_new = self.last_good_spec().is_some_and(|last_good| !last_good.resources.contains_key(resource));
         if self.feature_level >= STRICT_LEVEL && is_new {
             self.rollout.taken_over.insert(resource.clone());
@@ -325,7 +330,7 @@ impl State {
         self.roll_back(ctx, reason, "hafen")
     }
 
-    /// The deadline of a trial has passed, and a return would do harm. The cluster stays as it is.
+    /// Marks an overdue trial as failed and raises an alarm, without a rollback. Used when the rollback would do harm.
     pub(crate) fn apply_rollback_refused(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -358,7 +363,7 @@ impl State {
         Ok(OverdueTrial { excused: excused.clone(), is_rollback: *is_rollback })
     }
 
-    /// A person returns the cluster to the last good target.
+    /// Rolls the cluster back to the last good target at an operator's request.
     pub(crate) fn apply_rollback(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -373,7 +378,7 @@ impl State {
         self.roll_back(ctx, reason, actor)
     }
 
-    /// Returns to the last good target, and holds the current one.
+    /// Rolls back to the last good target. The manifests of the current target are refused from then on.
     fn roll_back(&mut self, ctx: &mut ApplyContext<'_>, reason: &str, actor: &str) -> Result<(), Refusal> {
         let bad_revision = self.target.as_ref().ok_or_else(no_good_target)?.revision.clone();
         let last_good = self.last_good.clone().ok_or_else(no_good_target)?;
@@ -388,14 +393,14 @@ impl State {
         });
         let text =
             format!("returned from {} to {} ({actor}): {reason}", bad_revision.short(), last_good.revision.short());
-        let accepted = AcceptedTarget {
+        let accepted_target = AcceptedTarget {
             revision: last_good.revision,
             digest: last_good.spec,
             by: actor.to_owned(),
             is_rollback: true,
         };
-        self.switch_target(ctx, accepted, spec);
-        // The target that was just left was not good, and no older one is kept.
+        self.switch_target(ctx, accepted_target, spec);
+        // No further rollback is possible: the replaced target was bad, and the state has no older one.
         self.last_good = None;
         self.prune_unreferenced();
         self.rollout.git_tip = git_tip;
@@ -404,7 +409,7 @@ impl State {
         Ok(())
     }
 
-    /// A person allows the held manifests again.
+    /// Allows the manifests of a rolled-back commit to be pushed again.
     pub(crate) fn apply_release_hold(
         &mut self,
         ctx: &mut ApplyContext<'_>,

@@ -18,7 +18,7 @@ pub(crate) struct AcceptedTarget {
     pub revision: Revision,
     pub digest: Digest,
     pub by: String,
-    /// The cluster returns to this target because a later one was not good.
+    /// True if a rollback restores this target, because a later one was bad.
     pub is_rollback: bool,
 }
 
@@ -33,7 +33,7 @@ impl State {
     ) -> Result<(), Refusal> {
         let current = self.target.as_ref().map(|target| &target.revision);
         if current == Some(revision) {
-            // Somebody reset `main` to the commit to which the cluster had returned.
+            // The commit is already the target: somebody reset `main` to it after a rollback.
             self.rollout.git_tip = None;
             return Ok(());
         }
@@ -57,7 +57,7 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a spec that the state could not follow without harm to a guest, or without losing a record.
+    /// Refuses a spec that would harm a guest, or would lose a record of a renamed resource.
     pub fn check_followable(&self, next_spec: &Spec) -> Result<(), Refusal> {
         if let Some(error) = self.guest_change_refusal(next_spec) {
             return Err(Refusal::not_allowed(error));
@@ -76,7 +76,7 @@ impl State {
     /// Makes a spec the target.
     pub(crate) fn switch_target(&mut self, ctx: &mut ApplyContext<'_>, accepted: AcceptedTarget, spec: Arc<Spec>) {
         let AcceptedTarget { revision, digest, by, is_rollback } = accepted;
-        self.probe_newly_managed(&spec);
+        self.reprobe_newly_managed(&spec);
         self.apply_renames(&spec);
         self.record_file_users(&spec);
         self.abandon_unmanaged_claims(ctx, &spec);
@@ -90,7 +90,8 @@ impl State {
         self.prune_unreferenced();
     }
 
-    /// Makes the claims that nodes have proposed under the previous target stale. The new one may have other orders.
+    /// Invalidates the claim requests that nodes proposed under the previous target, because the new target may have
+    /// other ordering constraints. A request must name the index of its assignment, so changing that index is enough.
     fn refuse_earlier_claims(&mut self, index: LogIndex) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -105,7 +106,7 @@ impl State {
     /// Ends the claims on unmanaged resources that the next spec does not have. Their instances go on running. If such
     /// a resource returns to git, every node must probe it before it can start anywhere.
     fn abandon_unmanaged_claims(&mut self, ctx: &mut ApplyContext<'_>, next_spec: &Spec) {
-        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL).cloned() else { return };
+        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL).cloned() else { return };
         let is_strict = self.feature_level >= STRICT_LEVEL;
         for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
@@ -115,9 +116,9 @@ impl State {
             }
             let mut used_file_sets = BTreeSet::new();
             for id in self.file_reports.keys() {
-                let user =
+                let reading_resource =
                     if is_strict { self.resource_using_files(&current_spec, id, &key.node) } else { id.resource() };
-                if user == Some(&key.instance.resource) {
+                if reading_resource == Some(&key.instance.resource) {
                     used_file_sets.insert(id.clone());
                 }
             }
@@ -131,21 +132,21 @@ impl State {
 
     /// The running claims on unmanaged resources that the next spec does not have.
     fn abandoned_claims(&self, next_spec: &Spec) -> Vec<ClaimKey> {
-        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL) else {
+        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL) else {
             return Vec::new();
         };
-        let mut abandoned = Vec::new();
+        let mut abandoned_keys = Vec::new();
         for (key, claim) in &self.claims {
             let name = &key.instance.resource;
             let was_unmanaged = current_spec.resources.get(name).is_some_and(|resource| !resource.managed);
             if claim.phase == Phase::Running && was_unmanaged && !next_spec.resources.contains_key(name) {
-                abandoned.push(key.clone());
+                abandoned_keys.push(key.clone());
             }
         }
-        abandoned
+        abandoned_keys
     }
 
-    /// Takes the definitions of resources and the `Node` documents from a spec.
+    /// Updates the resource definitions and the `Node` manifests in the state from the spec of a new target.
     fn adopt_spec(&mut self, spec: &Spec) {
         let previous_digests = std::mem::take(&mut self.current_definitions);
         self.store_target_definitions(spec);
@@ -172,42 +173,43 @@ impl State {
         if self.feature_level < SECTIONS_LEVEL || planted(Planted::FailuresOutliveChange) {
             return;
         }
-        let mut changed = BTreeSet::new();
+        let mut changed_resources = BTreeSet::new();
         for (name, digest) in previous_digests {
-            if let Some(old) = self.definitions.get(digest)
-                && let Some((_, new)) = self.current_definition(name)
-                && !old.resource.has_same_run_settings(&new.resource)
+            if let Some(old_definition) = self.definitions.get(digest)
+                && let Some((_, new_definition)) = self.current_definition(name)
+                && !old_definition.resource.has_same_run_settings(&new_definition.resource)
             {
-                changed.insert(name.clone());
+                changed_resources.insert(name.clone());
             }
         }
-        self.forget_failures_of(&changed);
+        self.forget_failures_of(&changed_resources);
     }
 
-    /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. For predictions.
+    /// Changes claims, failures, overrides and the records of replicas as a push of this spec would. Used on a clone of
+    /// the state, to predict the effect of a commit.
     pub fn preview_target_change(&mut self, next_spec: &Spec) {
         self.apply_renames(next_spec);
         for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
         }
-        let Some(current_spec) = self.spec_from_level(SECTIONS_LEVEL) else { return };
-        let mut changed = BTreeSet::new();
+        let Some(current_spec) = self.spec_if_feature_level(SECTIONS_LEVEL) else { return };
+        let mut changed_resources = BTreeSet::new();
         for name in self.failed_resources() {
-            if let Some(old) = current_spec.resources.get(name)
-                && let Some(new) = next_spec.resources.get(name)
-                && (!old.has_same_run_settings(new) || !current_spec.has_same_extras(next_spec, name))
+            if let Some(old_resource) = current_spec.resources.get(name)
+                && let Some(new_resource) = next_spec.resources.get(name)
+                && (!old_resource.has_same_run_settings(new_resource) || !current_spec.has_same_extras(next_spec, name))
             {
-                changed.insert(name.clone());
+                changed_resources.insert(name.clone());
             }
         }
-        self.forget_failures_of(&changed);
+        self.forget_failures_of(&changed_resources);
     }
 
-    fn forget_failures_of(&mut self, changed: &BTreeSet<ResourceId>) {
-        self.history.retain(|key, _| !changed.contains(&key.instance.resource));
-        self.fenced_for_stop.retain(|resource, _| !changed.contains(resource));
+    fn forget_failures_of(&mut self, changed_resources: &BTreeSet<ResourceId>) {
+        self.history.retain(|key, _| !changed_resources.contains(&key.instance.resource));
+        self.fenced_for_stop.retain(|resource, _| !changed_resources.contains(resource));
         for (key, claim) in &mut self.claims {
-            if changed.contains(&key.instance.resource)
+            if changed_resources.contains(&key.instance.resource)
                 && let Some(failure) = &mut claim.failure
             {
                 failure.blocked = false;
@@ -225,17 +227,17 @@ impl State {
             if claim.phase == Phase::Reloading {
                 continue;
             }
-            let Some(current) = self.current_definitions.get(&key.instance.resource) else { continue };
-            let Some(old) = self.definitions.get(&claim.definition) else { continue };
-            let Some(new) = self.definitions.get(current) else { continue };
-            if planted(Planted::OldLimitsCount) && old.clone != new.clone {
+            let Some(current_digest) = self.current_definitions.get(&key.instance.resource) else { continue };
+            let Some(old_definition) = self.definitions.get(&claim.definition) else { continue };
+            let Some(new_definition) = self.definitions.get(current_digest) else { continue };
+            if planted(Planted::OldLimitsCount) && old_definition.clone != new_definition.clone {
                 continue;
             }
-            if old.resource.has_same_agent_and_params(&new.resource)
-                && is_same_kind(old, new)
-                && is_globally_unique(old) == is_globally_unique(new)
+            if old_definition.resource.has_same_agent_and_params(&new_definition.resource)
+                && is_same_kind(old_definition, new_definition)
+                && is_globally_unique(old_definition) == is_globally_unique(new_definition)
             {
-                claim.definition = *current;
+                claim.definition = *current_digest;
             }
         }
     }
@@ -244,21 +246,22 @@ impl State {
     pub(crate) fn prune_unreferenced(&mut self) {
         let needed_specs: Vec<Digest> = self.target.iter().chain(&self.last_good).map(|target| target.spec).collect();
         self.specs.retain(|digest, _| needed_specs.contains(digest));
-        let pinned = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
-        let replicated = self.primaries.values().filter_map(|primary| primary.definition);
-        let used: BTreeSet<Digest> =
-            pinned.chain(replicated).chain(self.current_definitions.values().copied()).collect();
-        self.definitions.retain(|digest, _| used.contains(digest));
-        let current = &self.current_definitions;
-        let claimed: BTreeSet<&ResourceId> = self.claims.keys().map(|key| &key.instance.resource).collect();
-        self.probes.retain(|key, _| current.contains_key(&key.resource));
-        self.reprobe_since.retain(|resource, _| current.contains_key(resource));
-        self.durations.retain(|name, _| current.contains_key(name) || claimed.contains(name));
-        self.started_guests.retain(|name, _| current.contains_key(name) || claimed.contains(name));
-        self.fenced_for_stop.retain(|name, _| current.contains_key(name) || claimed.contains(name));
-        self.rollout.taken_over.retain(|resource| current.contains_key(resource));
-        self.halted.retain(|resource| current.contains_key(resource));
-        self.history.retain(|key, _| current.contains_key(&key.instance.resource) || self.claims.contains_key(key));
+        let claim_digests = self.claims.values().map(|claim| claim.definition).chain(self.reloads.values().copied());
+        let primary_digests = self.primaries.values().filter_map(|primary| primary.definition);
+        let used_digests: BTreeSet<Digest> =
+            claim_digests.chain(primary_digests).chain(self.current_definitions.values().copied()).collect();
+        self.definitions.retain(|digest, _| used_digests.contains(digest));
+        let target_resources = &self.current_definitions;
+        let claimed_resources: BTreeSet<&ResourceId> = self.claims.keys().map(|key| &key.instance.resource).collect();
+        self.probes.retain(|key, _| target_resources.contains_key(&key.resource));
+        self.reprobe_since.retain(|resource, _| target_resources.contains_key(resource));
+        self.durations.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
+        self.started_guests.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
+        self.fenced_for_stop.retain(|name, _| target_resources.contains_key(name) || claimed_resources.contains(name));
+        self.rollout.taken_over.retain(|resource| target_resources.contains_key(resource));
+        self.halted.retain(|resource| target_resources.contains_key(resource));
+        self.history
+            .retain(|key, _| target_resources.contains_key(&key.instance.resource) || self.claims.contains_key(key));
     }
 }
 

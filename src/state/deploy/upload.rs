@@ -1,4 +1,5 @@
-//! Specs travel through the log compressed and in chunks, because an entry has a size limit.
+//! Uploads of specs (compiled manifests). A spec is compressed and split into chunks, because a log entry has a size
+//! limit.
 
 use crate::apply::ApplyContext;
 use crate::storage::sections::Sections;
@@ -15,25 +16,28 @@ use std::sync::Arc;
 /// A spec of which some chunks have arrived.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpecUpload {
+    /// The number of chunks of the complete spec.
     pub total: u32,
     pub chunks: BTreeMap<u32, Vec<u8>>,
-    /// The entry with the last chunk. When there are too many uploads, the one with the lowest value is dropped.
+    /// The index of the log entry that added the latest chunk. When there are too many uploads, the one with the lowest
+    /// index is dropped.
     #[serde(rename = "touched")]
     pub last_chunk_at: LogIndex,
 }
 
 /// The maximum size of one chunk of a compressed spec. It keeps entries small.
 pub const CHUNK_BYTES: usize = 64 * 1024;
-/// This allows 16 MiB of compressed data, a hundred times the manifests of a large cluster.
+/// The maximum number of chunks of one spec. It allows 16 MiB of compressed data, a hundred times the manifests of a
+/// large cluster.
 const MAX_CHUNKS: u32 = 256;
-/// How many uploads are kept. A further one replaces the upload whose last chunk is the oldest.
+/// The maximum number of unfinished uploads. A further upload replaces the one that has been idle for longest.
 const MAX_UPLOADS: usize = 4;
 /// The maximum size of a decompressed spec. Protects against decompression bombs.
 const MAX_SPEC_BYTES: u64 = 64 * 1024 * 1024;
 /// Serialises a spec for sending: its digest and its compressed chunks.
 pub fn spec_to_chunks(spec: &Spec) -> (Digest, Vec<Vec<u8>>) {
     let mut uncompressed = postcard::to_stdvec(spec).expect("plain data always serialises");
-    // These go behind the spec, because older programs ignore everything there.
+    // Agent metadata and newer fields are appended after the encoded spec, where older hafen versions ignore them.
     let sections = Sections::from_spec(spec);
     if !spec.agents.is_empty() || !sections.is_empty() {
         uncompressed = postcard::to_extend(&spec.agents, uncompressed).expect("plain data always serialises");
@@ -77,12 +81,12 @@ impl State {
         &mut self,
         ctx: &mut ApplyContext<'_>,
         digest: Digest,
-        number: u32,
+        chunk_number: u32,
         total: u32,
         bytes: &[u8],
     ) -> Result<(), Refusal> {
-        if total == 0 || total > MAX_CHUNKS || number >= total || bytes.len() > CHUNK_BYTES {
-            return Err(Refusal::TooLarge { subject: format!("chunk {number} of {total} of a spec") });
+        if total == 0 || total > MAX_CHUNKS || chunk_number >= total || bytes.len() > CHUNK_BYTES {
+            return Err(Refusal::TooLarge { subject: format!("chunk {chunk_number} of {total} of a spec") });
         }
         if self.specs.contains_key(&digest) {
             return Ok(());
@@ -92,9 +96,9 @@ impl State {
                 return Err(bad_spec("its chunks disagree about their number"));
             }
         } else if self.uploads.len() >= MAX_UPLOADS
-            && let Some((&oldest, _)) = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at)
+            && let Some((&oldest_digest, _)) = self.uploads.iter().min_by_key(|(_, upload)| upload.last_chunk_at)
         {
-            self.uploads.remove(&oldest);
+            self.uploads.remove(&oldest_digest);
         }
         let upload = self.uploads.entry(digest).or_insert_with(|| SpecUpload {
             total,
@@ -102,7 +106,7 @@ impl State {
             last_chunk_at: ctx.index,
         });
         upload.last_chunk_at = ctx.index;
-        upload.chunks.insert(number, bytes.to_vec());
+        upload.chunks.insert(chunk_number, bytes.to_vec());
         Ok(())
     }
 

@@ -17,7 +17,7 @@ pub struct AdmittedNode {
 pub struct StoredToken {
     pub secret_hash: Digest,
     pub role: StoredTokenRole,
-    /// Wall time, ms since 1970.
+    /// When the token expires, in ms since 1970.
     pub expires_ms: u64,
     pub by: String,
     /// The node that used this join token. No other node can use it, but the same node may ask again if the answer was
@@ -32,7 +32,7 @@ pub enum StoredTokenRole {
     Operator,
 }
 
-/// More valid tokens than this are a mistake: a token expires after some hours.
+/// The maximum number of valid tokens. Tokens expire after some hours, so normal use stays far below this.
 const MAX_TOKENS: usize = 1_000;
 
 impl State {
@@ -60,7 +60,7 @@ impl State {
         };
         let admitted = AdmittedNode { addresses: addresses.to_vec(), port };
         match &token.used_by {
-            // The node did not receive the first answer, so it asks again.
+            // The node is already admitted. It repeats its request because the first reply was lost.
             Some(used_by) if used_by == name && self.admitted.get(name) == Some(&admitted) => return Ok(()),
             // An earlier join of the same machine did not finish.
             Some(used_by)
@@ -79,7 +79,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether another machine may join under this name: the machine of this node left, is proven off or never came.
+    /// Whether another machine may join under this node name. That is the case if the previous machine has left, is
+    /// proven off, or never joined.
     pub fn is_vacant(&self, name: &NodeId) -> bool {
         self.nodes.get(name).is_none_or(|node| match node.membership {
             Membership::Fenced => true,
@@ -89,8 +90,8 @@ impl State {
         })
     }
 
-    /// Takes the node out of the cluster, but remembers which of its boots are over. The new machine has an empty disk,
-    /// so the log must first remove the voter that acknowledged entries on the old one.
+    /// Withdraws the admission of a node, so that another machine can take its name. The list of its ended boots stays.
+    /// The new machine has an empty disk, so the old one must be removed from the Raft voters before it joins.
     pub(crate) fn apply_vacate(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
         if !self.is_vacant(name) {
             return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });
@@ -98,7 +99,8 @@ impl State {
         if self.admitted.remove(name).is_none() {
             return Err(Refusal::NothingToDo);
         }
-        // The leader forgets nodes that were removed from git. It must not forget the new machine with this one.
+        // The leader drops a node that has a stored `Node` manifest but is no longer in git. Clear the stored manifest,
+        // so that the leader does not drop the replacement machine.
         if let Some(node) = self.nodes.get_mut(name)
             && !node.listed
         {

@@ -1,4 +1,4 @@
-//! What agents store in the cluster and read from it: attributes, and the numbers of nodes.
+//! Values that agents use: node and cluster attributes, and the numeric ids of nodes.
 
 use crate::{Refusal, SECTIONS_LEVEL, State};
 use hafen_model::{BootId, NodeId};
@@ -17,19 +17,20 @@ impl State {
         name: &str,
         value: Option<&str>,
     ) -> Result<(), Refusal> {
-        let state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
+        let node_state = self.nodes.get_mut(node).ok_or_else(|| Refusal::UnknownNode { node: node.clone() })?;
         let Some(boot) = boot else {
-            return set_attribute(&mut state.permanent_attributes, node.as_str(), name, value);
+            return set_attribute(&mut node_state.permanent_attributes, node.as_str(), name, value);
         };
-        // Otherwise the next boot would inherit an attribute that a peer sets for a fenced boot.
-        let is_fenced = self.feature_level >= SECTIONS_LEVEL && state.fenced_boots.contains(boot);
-        if *boot != state.incarnation.boot || is_fenced {
+        // Refuse an attribute for a boot that was fenced. Otherwise the node's next boot would inherit it.
+        let is_fenced = self.feature_level >= SECTIONS_LEVEL && node_state.fenced_boots.contains(boot);
+        if *boot != node_state.incarnation.boot || is_fenced {
             return Err(Refusal::StaleIncarnation { node: node.clone() });
         }
-        set_attribute(&mut state.attributes, node.as_str(), name, value)
+        set_attribute(&mut node_state.attributes, node.as_str(), name, value)
     }
 
-    /// A boot that was proven off may not write: databases keep the name of their primary here.
+    /// Sets or deletes a cluster-wide attribute. A boot that was proven off may not do that, because database agents
+    /// store the name of their primary in these attributes.
     pub(crate) fn apply_set_cluster_attribute(
         &mut self,
         node: &NodeId,
@@ -42,7 +43,7 @@ impl State {
         set_attribute(&mut self.cluster_attributes, "the cluster", name, value)
     }
 
-    /// Whether every member can store attributes of the whole cluster.
+    /// Fails unless every node of the cluster supports cluster-wide attributes.
     pub fn check_cluster_attributes(&self) -> Result<(), Refusal> {
         if self.feature_level < SECTIONS_LEVEL {
             return Err(Refusal::not_allowed(
@@ -52,7 +53,7 @@ impl State {
         Ok(())
     }
 
-    /// The number of a node, from 1. Agents use it as the key of SCSI reservations, so it never changes.
+    /// The numeric id of a node, counted from 1. Agents use it as the key of SCSI reservations, so it never changes.
     pub fn node_number(&self, name: &NodeId) -> Option<u32> {
         if let Some(number) = self.node_numbers.get(name) {
             return Some(*number);
@@ -61,9 +62,10 @@ impl State {
         Some(position as u32 + 1)
     }
 
-    /// Stores the numbers before this node is added or removed. Until the first such change, a node's number is its
-    /// place in the order of names, as in release 0.1. No other name ever gets the number of a removed node.
-    pub(crate) fn pin_node_numbers(&mut self, changed_node: &NodeId) {
+    /// Stores the numeric ids of all nodes before `changed_node` is added or removed. Until the first such change, a
+    /// node's id is its position in the sorted list of names, as in release 0.1. The id of a removed node is never
+    /// given to another name.
+    pub(crate) fn store_node_numbers(&mut self, changed_node: &NodeId) {
         if self.feature_level < SECTIONS_LEVEL {
             return;
         }

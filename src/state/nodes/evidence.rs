@@ -1,7 +1,7 @@
 //! Lost nodes: suspicion, and the evidence that ends the claims of a boot.
 //!
-//! Invariant: [`State::end_boot`] is the only function that ends claims without their owner, apart from a commit that
-//! removes an unmanaged resource.
+//! Invariant: a claim is normally released by the node that holds it. Only [`State::end_boot`], and a commit that
+//! removes an unmanaged resource, end claims without that node.
 
 use super::devices::false_off_reason;
 use crate::apply::ApplyContext;
@@ -9,7 +9,8 @@ use crate::{AlarmCause, CondemnedBoot, EventKind, Membership, OverrideKind, Refu
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, NodeId};
 
-/// The proof that a boot is over. `Released` is not here: it ends a single claim, and it comes from the claim's owner.
+/// The proof that a boot is over, which ends all claims of that boot. The evidence "released" is not listed, because it
+/// ends only a single claim.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum BootEndEvidence {
     Rebooted,
@@ -53,14 +54,14 @@ impl State {
         Ok(())
     }
 
-    /// Ends a suspicion, because the node was heard again before a fencing attempt against it began.
+    /// Ends a suspicion, because the node's heartbeats resumed before an attempt to fence it began.
     pub(crate) fn apply_clear(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         name: &NodeId,
         boot: &BootId,
-        number: u64,
+        suspicion_number: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         if let Some((attempt, _)) = self.open_attempt(name)
@@ -73,7 +74,7 @@ impl State {
             return Err(Refusal::BurntBoot { node: name.clone(), boot: boot.clone() });
         }
         match &node.suspicion {
-            Some(suspicion) if suspicion.number == number && suspicion.boot == *boot => {}
+            Some(suspicion) if suspicion.number == suspicion_number && suspicion.boot == *boot => {}
             _ => return Err(Refusal::NothingToDo),
         }
         node.membership = Membership::Online;
@@ -83,8 +84,9 @@ impl State {
         Ok(())
     }
 
-    /// The leader hears a new boot of a node, and no longer hears the old one. Only then may the new boot join. If the
-    /// leader hears both, two machines have the same identity, and the first one still runs its resources.
+    /// Ends the old boot of a node that has rebooted, so that the new boot may join. The leader proposes this only if
+    /// it receives heartbeats from the new boot and none from the old one. Heartbeats from both would mean that two
+    /// machines have the same identity.
     pub(crate) fn apply_rebooted(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -171,9 +173,9 @@ impl State {
         Ok(())
     }
 
-    /// A boot that was proven off is alive. Claims that were granted because of that proof cannot be taken back. From
-    /// here on the node is suspect, so it counts as running anything. The fencing level that gave the false reading is
-    /// no longer trusted, and the next level must be tried.
+    /// Handles a boot that was proven off but is alive. Claims that were granted because of the false proof cannot be
+    /// taken back. The node becomes suspect, so the cluster assumes that it may run any service. The fencing level that
+    /// wrongly reported "off" is no longer trusted, and the next one must be tried.
     pub(crate) fn apply_contradiction(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -188,21 +190,21 @@ impl State {
             return Err(Refusal::NothingToDo);
         }
         node.mark_suspect(boot, ctx.at_ms, "it was proven off, but lives: reboot it");
-        let is_new = node.contradicted_boots.insert(boot.clone());
+        let is_first_contradiction = node.contradicted_boots.insert(boot.clone());
         let mut devices = Vec::new();
-        let mut levels = Vec::new();
+        let mut contradicted_levels = Vec::new();
         for attempt in self.attempts_that_read_off(name, boot) {
             devices.extend_from_slice(&attempt.devices);
-            levels.push(attempt.level);
+            contradicted_levels.push(attempt.level);
         }
         self.distrust_devices(ctx, leader, &devices, &false_off_reason(name, boot));
-        self.trust.retain(|key, _| !(&key.node == name && levels.contains(&key.level)));
-        let explanation = match levels.last() {
+        self.trust.retain(|key, _| !(&key.node == name && contradicted_levels.contains(&key.level)));
+        let explanation = match contradicted_levels.last() {
             Some(level) => format!("level {} of its fencing lied and is not trusted any more", level + 1),
             None => "whoever confirmed that erred".to_owned(),
         };
         let text = format!("{name} was proven off, but its boot {boot} is heard: {explanation}; reboot {name}");
-        if is_new {
+        if is_first_contradiction {
             self.raise_alarm_with_cause(ctx, AlarmCause::Boot { node: name.clone(), boot: boot.clone() }, text);
         } else {
             ctx.emit_event(EventKind::Suspected, Some(name), None, text);
@@ -210,7 +212,8 @@ impl State {
         Ok(())
     }
 
-    /// The disk of a node went back in time. Whatever the log says about this boot, anything may run there.
+    /// Marks a node for fencing because its disk lost data or was restored from a backup. Any service may be running on
+    /// it, whatever the log says about this boot.
     pub(crate) fn apply_condemn(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -239,7 +242,7 @@ impl State {
         self.condemned.get(name).is_some_and(|condemned| condemned.boot == *boot)
     }
 
-    /// A boot is proven to be over: its claims end, and it can never join again.
+    /// Ends the claims of a boot that is proven to be over. The boot can never join the cluster again.
     pub(crate) fn end_boot(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -252,7 +255,7 @@ impl State {
         self.history.retain(|key, _| &key.node != name);
         let current_daemon = self.check_current_boot(name, boot).ok().map(|node| node.incarnation.clone());
         if let Some(executor) = &current_daemon {
-            self.end_attempts_of(ctx, executor);
+            self.end_attempts_run_by(ctx, executor);
         }
         if let Some(node) = self.nodes.get_mut(name) {
             node.fenced_boots.insert(boot.clone());
@@ -292,7 +295,8 @@ impl State {
             if claim.phase.is_migrating() {
                 self.invalidate_migration_probes(key, claim.phase);
             }
-            // Somebody may have moved the service by hand just before, so all nodes must look for it again.
+            // Somebody may have migrated the service by hand just before the node was lost, so all nodes must probe it
+            // again.
             if self.feature_level >= SECTIONS_LEVEL && self.may_be_elsewhere(&claim) {
                 self.require_reprobe(&key.instance.resource);
             }

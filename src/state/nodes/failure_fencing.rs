@@ -2,7 +2,8 @@
 //! fencing helps nowhere.
 //!
 //! Invariants:
-//! - the failed stops of one resource fence one node, until a stop succeeds, the resource changes or it is cleaned up;
+//! - failed stops of one resource fence at most one node, until a stop succeeds, the resource changes or it is cleaned
+//!   up;
 //! - a failed operation never fences a node without which the others have no quorum.
 
 use crate::{ClaimFailure, ClaimKey, STRICT_LEVEL, State};
@@ -27,18 +28,18 @@ impl State {
         }
     }
 
-    /// Another node that is about to be fenced for a failed stop of this claim's resource, or else the node that was
-    /// fenced for one.
+    /// The node that is already fenced, or about to be fenced, for a failed stop of this claim's resource. A pending
+    /// fencing of the claim's own node does not count.
     fn node_fenced_for_stop<'a>(&'a self, key: &'a ClaimKey) -> Option<&'a NodeId> {
-        for (other, claim) in self.claims_of(&key.instance.resource) {
-            if other.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
-                return Some(&other.node);
+        for (other_key, claim) in self.claims_of(&key.instance.resource) {
+            if other_key.node != key.node && claim.failure.as_ref().is_some_and(is_fencing_stop_failure) {
+                return Some(&other_key.node);
             }
         }
         self.fenced_for_stop.get(&key.instance.resource)
     }
 
-    /// Remembers the failed stops for which a node is fenced. Call it before its claims end.
+    /// Records for which failed stops this node was fenced. Call it before the node's claims are removed.
     pub(crate) fn record_fenced_for_stop(&mut self, node: &NodeId) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -50,10 +51,11 @@ impl State {
         }
     }
 
-    /// Whether the voters keep their quorum if this node is fenced for a failed operation. Of several nodes with such
-    /// failures, the first by name are fenced, as long as a quorum is left.
+    /// Whether the cluster keeps its quorum if this node is fenced for a failed operation. If several nodes have such
+    /// failures, they are fenced in the order of their names, as long as a quorum is left.
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
-        // A state from a document is planned as Pacemaker would.
+        // The quorum rule does not apply to a state that was read from a JSON document. It is planned as Pacemaker
+        // would plan it.
         if self.feature_level < STRICT_LEVEL || !self.is_from_live_cluster() || planted(Planted::FailedStopLosesQuorum)
         {
             return true;
@@ -63,16 +65,16 @@ impl State {
             return true;
         }
         let mut remaining_voters = 0;
-        for other in voters.iter().filter(|other| **other != node && self.is_online(other)) {
-            let is_fenced_first = *other < node && self.failure_requiring_fence(other).is_some();
-            if !is_fenced_first && self.forced_fence_reason(other).is_none() {
+        for other_voter in voters.iter().filter(|other_voter| **other_voter != node && self.is_online(other_voter)) {
+            let is_fenced_first = *other_voter < node && self.failure_requiring_fence(other_voter).is_some();
+            if !is_fenced_first && self.forced_fence_reason(other_voter).is_none() {
                 remaining_voters += 1;
             }
         }
         remaining_voters > voters.len() / 2
     }
 
-    /// A failure that asks for its node to be fenced.
+    /// The first failure on this node that requires the node to be fenced.
     pub(crate) fn failure_requiring_fence<'a>(&'a self, node: &'a NodeId) -> Option<&'a ClaimFailure> {
         self.claims_on(node).find_map(|(_, claim)| claim.failure.as_ref().filter(|failure| failure.fence))
     }

@@ -8,14 +8,15 @@ use crate::{
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, FencingAction, FencingPolicy, Incarnation, NodeId};
 
-/// How many attempts are kept, for `status` and for the choice of the next level. Some attempts are never dropped: open
-/// ones, and those that read "off" for a current boot that was heard again. The latter mark a level that gave a false
-/// reading, so that it is not tried again. There is at most one for each level of a node.
+/// How many fencing attempts the state stores, for `hafen status` and for the choice of the next fencing level. Open
+/// attempts are never dropped. Neither are attempts that wrongly reported "off" for a node's current boot, because they
+/// keep the faulty fencing level from being tried again.
 const MAX_ATTEMPTS: usize = 32;
-/// The pause between two rounds through all levels. It is long enough for a BMC to recover, and short compared with the
-/// outage that it prolongs.
+/// The pause after all fencing levels of a node have failed, before they are tried again. It is long enough for a BMC
+/// to recover, and short compared with the outage that it prolongs.
 pub const PAUSE_BETWEEN_CYCLES_MS: u64 = 10_000;
-/// The longest time that an attempt may take, whatever the manifest says. After it the cluster must be able to go on.
+/// The longest time that a fencing attempt may take, whatever the manifest says. A hanging attempt must not block the
+/// cluster for ever.
 const MAX_ATTEMPT_MS: u64 = 30 * 60_000;
 
 /// The stored reasons for an unknown outcome of an attempt.
@@ -59,9 +60,9 @@ impl State {
         }
         self.end_abandoned_attempt(ctx, name)?;
         self.last_attempt.0 += 1;
-        let id = self.last_attempt;
+        let attempt_id = self.last_attempt;
         self.attempts.insert(
-            id,
+            attempt_id,
             FenceAttempt {
                 node: name.clone(),
                 boot: boot.clone(),
@@ -84,8 +85,8 @@ impl State {
             node.mark_suspect(boot, ctx.at_ms, reason);
         }
         self.prune_attempts();
-        let names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
-        let text = format!("fencing {name} with {} from {executor}: {reason}", names.join(", "));
+        let device_names: Vec<_> = devices.iter().map(|device| device.as_str()).collect();
+        let text = format!("fencing {name} with {} from {executor}: {reason}", device_names.join(", "));
         ctx.emit_event(EventKind::FenceStarted, Some(name), None, text);
         Ok(())
     }
@@ -93,15 +94,15 @@ impl State {
     /// Ends the open attempt against a node, so that another one can start. Refuses that while the open attempt may
     /// still report a result.
     fn end_abandoned_attempt(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        let Some((id, attempt)) = self.open_attempt(name) else { return Ok(()) };
+        let Some((attempt_id, attempt)) = self.open_attempt(name) else { return Ok(()) };
         let reason = if self.check_executor(&attempt.executor_node, &attempt.executor).is_err() {
             EXECUTOR_LOST
         } else if self.now_ms >= attempt.deadline_ms {
             DEADLINE_PASSED
         } else {
-            return Err(Refusal::AttemptOpen { attempt: id });
+            return Err(Refusal::AttemptOpen { attempt: attempt_id });
         };
-        self.end_attempt(ctx, id, FenceOutcome::Unknown(reason.to_owned()));
+        self.end_attempt(ctx, attempt_id, FenceOutcome::Unknown(reason.to_owned()));
         Ok(())
     }
 
@@ -114,8 +115,8 @@ impl State {
         Ok(())
     }
 
-    /// Why a node must be fenced even if it is online: an operator asks for it, its boot is condemned, or an operation
-    /// failed.
+    /// Why a node must be fenced even if it is online. The possible reasons are an operator's request, a disk that lost
+    /// data or was restored from a backup, and a failed operation.
     pub fn fence_request_reason(&self, node: &NodeId) -> Option<String> {
         if let Some(reason) = self.forced_fence_reason(node) {
             return Some(reason);
@@ -124,7 +125,8 @@ impl State {
         if self.may_fence_for_failure(node) { Some(failure.text.clone()) } else { None }
     }
 
-    /// Why a node must be fenced whatever that costs: an operator asks for it, or its boot is condemned.
+    /// Why a node must be fenced even if the cluster loses its quorum by that. Either an operator asks for it, or the
+    /// node's disk lost data or was restored from a backup.
     pub(crate) fn forced_fence_reason(&self, node: &NodeId) -> Option<String> {
         if let Some(override_) = self.node_overrides(node).find(|override_| override_.kind.is_fence()) {
             return Some(format!("{} asked for it: {}", override_.by, override_.reason));
@@ -134,8 +136,8 @@ impl State {
         if condemned.boot == *current_boot { Some(condemned.reason.clone()) } else { None }
     }
 
-    /// Removes the requests to fence a node: overrides and failures. A node that plans alone uses this on a copy of the
-    /// state: it cannot fence itself, and it must not wait until somebody else does.
+    /// Removes all requests to fence a node, from overrides and from failures. A node that plans without the cluster
+    /// calls this on a clone of the state. It cannot fence itself, and must not wait for another node to do so.
     pub fn clear_fence_requests(&mut self, node: &NodeId) {
         self.remove_node_overrides(node, OverrideKind::is_fence);
         for (key, claim) in &mut self.claims {
@@ -150,25 +152,25 @@ impl State {
     pub(crate) fn apply_fence_result(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        id: AttemptId,
+        attempt_id: AttemptId,
         executor: &Incarnation,
         outcome: &FenceOutcome,
     ) -> Result<(), Refusal> {
-        let attempt = match self.attempts.get(&id) {
+        let attempt = match self.attempts.get(&attempt_id) {
             Some(attempt) if attempt.outcome.is_none() && attempt.executor == *executor => attempt.clone(),
-            _ => return Err(Refusal::NoAttempt { attempt: id }),
+            _ => return Err(Refusal::NoAttempt { attempt: attempt_id }),
         };
         if *outcome != FenceOutcome::Off {
-            self.end_attempt(ctx, id, outcome.clone());
+            self.end_attempt(ctx, attempt_id, outcome.clone());
             return Ok(());
         }
         if let Some(reason) = self.untrusted_reading_reason(&attempt) {
-            self.end_attempt(ctx, id, FenceOutcome::Failed(reason));
+            self.end_attempt(ctx, attempt_id, FenceOutcome::Failed(reason));
             return Ok(());
         }
-        self.end_attempt(ctx, id, FenceOutcome::Off);
+        self.end_attempt(ctx, attempt_id, FenceOutcome::Off);
         let exceeded_max_fences = self.count_fencing(&attempt.node);
-        if let Some(stored_attempt) = self.attempts.get_mut(&id)
+        if let Some(stored_attempt) = self.attempts.get_mut(&attempt_id)
             && attempt.action == FencingAction::Reboot
             && exceeded_max_fences.is_none()
         {
@@ -184,15 +186,15 @@ impl State {
 
     /// Why the "off" that this attempt read is no evidence. None: it is evidence.
     fn untrusted_reading_reason(&self, attempt: &FenceAttempt) -> Option<String> {
-        if !self.is_level_trusted(attempt) {
+        if !self.is_fencing_level_trusted(attempt) {
             return Some("it reads off, but the level was never tested and `fencing.requireTested` is set".into());
         }
         if planted(Planted::DistrustedProves) {
             return None;
         }
-        let untrusted = self.untrusted_devices();
+        let untrusted_devices = self.untrusted_devices();
         for device in &attempt.devices {
-            if let Some(reason) = untrusted.get(device) {
+            if let Some(reason) = untrusted_devices.get(device) {
                 return Some(format!(
                     "it reads off, but {device} is not trusted: {reason}; look yourself, then say so: hafen fence \
                      confirm {} --reason 'I saw that it is off'",
@@ -224,8 +226,8 @@ impl State {
         }
     }
 
-    /// Ends open attempts whose deadline has passed. Their outcome is unknown. Another attempt may start then, and a
-    /// new boot that waited for the end becomes online.
+    /// Ends open fencing attempts whose deadline has passed, with an unknown outcome. Another attempt may start then. A
+    /// rebooted node that was waiting for the attempt to end becomes online.
     pub(crate) fn end_overdue_attempts(&mut self, ctx: &mut ApplyContext<'_>) {
         let now_ms = self.now_ms;
         if planted(Planted::OverdueIsOff) {
@@ -240,7 +242,7 @@ impl State {
     }
 
     /// Ends the open attempts of a daemon that is gone: it cannot report their results.
-    pub(crate) fn end_attempts_of(&mut self, ctx: &mut ApplyContext<'_>, executor: &Incarnation) {
+    pub(crate) fn end_attempts_run_by(&mut self, ctx: &mut ApplyContext<'_>, executor: &Incarnation) {
         self.end_attempts(ctx, EXECUTOR_LOST, |attempt| attempt.executor == *executor);
     }
 
@@ -257,8 +259,8 @@ impl State {
         }
     }
 
-    fn end_attempt(&mut self, ctx: &mut ApplyContext<'_>, id: AttemptId, outcome: FenceOutcome) {
-        let Some(attempt) = self.attempts.get_mut(&id) else { return };
+    fn end_attempt(&mut self, ctx: &mut ApplyContext<'_>, attempt_id: AttemptId, outcome: FenceOutcome) {
+        let Some(attempt) = self.attempts.get_mut(&attempt_id) else { return };
         let duration_ms = ctx.at_ms.saturating_sub(attempt.started_ms);
         let (kind, text) = match &outcome {
             FenceOutcome::Off => {
@@ -282,7 +284,7 @@ impl State {
             self.remove_node_overrides(&name, |kind| matches!(kind, OverrideKind::TestFence { .. }));
         }
         ctx.emit_event(kind, Some(&name), None, text);
-        // A new boot may have been waiting for the attempt to end.
+        // The node may have rebooted and joined during the attempt. It becomes online only now.
         if let Some(node) = self.nodes.get_mut(&name)
             && node.membership == Membership::Joining
             && !node.fenced_boots.contains(&node.incarnation.boot)
@@ -294,17 +296,20 @@ impl State {
     pub(crate) fn apply_switched_on(
         &mut self,
         ctx: &mut ApplyContext<'_>,
-        id: AttemptId,
+        attempt_id: AttemptId,
         executor: &Incarnation,
         error: Option<&str>,
     ) -> Result<(), Refusal> {
-        let Some(attempt) = self.attempts.get_mut(&id) else { return Err(Refusal::NoAttempt { attempt: id }) };
-        // If the executor has restarted or is gone, its new daemon or the leader switches the node on.
+        let Some(attempt) = self.attempts.get_mut(&attempt_id) else {
+            return Err(Refusal::NoAttempt { attempt: attempt_id });
+        };
+        // The daemon that fenced the node may have restarted or be gone. Then its successor or the leader switches the
+        // node on.
         let is_leader = self.leader.as_ref().is_some_and(|leader| leader.incarnation == *executor);
         let is_successor = self.nodes.get(&attempt.executor_node).is_some_and(|node| node.incarnation == *executor);
         let may_report = attempt.executor == *executor || is_leader || is_successor;
         if attempt.switch_on != SwitchOnState::Wanted || !may_report {
-            return Err(Refusal::NoAttempt { attempt: id });
+            return Err(Refusal::NoAttempt { attempt: attempt_id });
         }
         match error {
             None => attempt.switch_on = SwitchOnState::Done,
@@ -320,10 +325,10 @@ impl State {
     /// Drops the oldest attempts that are no longer needed, until at most [`MAX_ATTEMPTS`] are left.
     fn prune_attempts(&mut self) {
         while self.attempts.len() > MAX_ATTEMPTS {
-            let Some((&oldest, _)) = self.attempts.iter().find(|(_, attempt)| self.is_prunable(attempt)) else {
+            let Some((&oldest_id, _)) = self.attempts.iter().find(|(_, attempt)| self.is_prunable(attempt)) else {
                 return;
             };
-            self.attempts.remove(&oldest);
+            self.attempts.remove(&oldest_id);
         }
     }
 

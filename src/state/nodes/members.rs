@@ -31,18 +31,18 @@ impl State {
         ctx: &mut ApplyContext<'_>,
         name: &NodeId,
         incarnation: &Incarnation,
-        facts: &JoinInfo,
+        join_info: &JoinInfo,
     ) -> Result<(), Refusal> {
-        if facts.feature_level < self.feature_level {
-            let reason = format!("{name} runs hafen {}, which is too old for this cluster", facts.version);
+        if join_info.feature_level < self.feature_level {
+            let reason = format!("{name} runs hafen {}, which is too old for this cluster", join_info.version);
             return Err(Refusal::NotAllowed { reason });
         }
         if self.is_remote(name) {
             let reason = format!("{name} is a remote node: it is reached over a resource, and never joins");
             return Err(Refusal::NotAllowed { reason });
         }
-        // When a node is dropped, the list of its fenced boots is deleted too. So it may come back only with a new
-        // token.
+        // A removed node needs a new token to come back. Its list of fenced boots was deleted with it, so nothing else
+        // would keep a fenced boot out.
         if !self.admitted.contains_key(name) && !self.nodes.is_empty() {
             return Err(Refusal::NotAllowed { reason: format!("{name} is not admitted; it needs a new token") });
         }
@@ -54,38 +54,39 @@ impl State {
             if node.incarnation == *incarnation && node.membership != Membership::Left {
                 return Ok(());
             }
-            self.check_replaceable(name, node, incarnation)?;
+            self.check_may_replace_incarnation(name, node, incarnation)?;
             self.end_previous_incarnation(ctx, name, incarnation);
         }
         let has_open_attempt = self.open_attempt(name).is_some();
         let membership = if has_open_attempt { Membership::Joining } else { Membership::Online };
         let spec = self.spec().cloned();
         if !self.nodes.contains_key(name) {
-            self.pin_node_numbers(name);
+            self.store_node_numbers(name);
         }
         let node = self.nodes.entry(name.clone()).or_insert_with(|| NodeState::new(incarnation));
         node.membership = membership;
         node.incarnation = incarnation.clone();
         node.joined_at = ctx.index;
         node.since_ms = ctx.at_ms;
-        node.addresses = facts.addresses.clone();
-        node.port = facts.port;
-        node.version = facts.version.clone();
-        node.feature_level = facts.feature_level;
-        node.recipient = facts.recipient.clone();
+        node.addresses = join_info.addresses.clone();
+        node.port = join_info.port;
+        node.version = join_info.version.clone();
+        node.feature_level = join_info.feature_level;
+        node.recipient = join_info.recipient.clone();
         node.suspicion = None;
         node.restarting = false;
         node.listed = false;
         if let Some(spec) = &spec {
             node.adopt_document(spec, name);
         }
-        let admitted = AdmittedNode { addresses: facts.addresses.clone(), port: facts.port };
+        let admitted = AdmittedNode { addresses: join_info.addresses.clone(), port: join_info.port };
         self.admitted.insert(name.clone(), admitted);
         if planted(Planted::JoinDropsClaims) {
             self.claims.retain(|key, _| &key.node != name);
         }
-        // A restarted daemon takes over the claims of its node. Observations of the old daemon do not count, so it
-        // looks again. While no daemon ran, somebody may have started or stopped services by hand.
+        // A restarted daemon takes over the claims of its node. While no daemon ran, somebody may have started or
+        // stopped services by hand. So the old daemon's results are discarded, and the new one checks all services
+        // again.
         for (key, claim) in &mut self.claims {
             if &key.node == name {
                 claim.incarnation = incarnation.clone();
@@ -99,8 +100,14 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a new incarnation of a known node unless it is a later start of the daemon, or the old boot is over.
-    fn check_replaceable(&self, name: &NodeId, node: &NodeState, incarnation: &Incarnation) -> Result<(), Refusal> {
+    /// Refuses a join of a known node, unless it comes from a later daemon start in the same boot, or the node's old
+    /// boot is over.
+    fn check_may_replace_incarnation(
+        &self,
+        name: &NodeId,
+        node: &NodeState,
+        incarnation: &Incarnation,
+    ) -> Result<(), Refusal> {
         if node.incarnation.boot == incarnation.boot {
             if incarnation.counter <= node.incarnation.counter {
                 return Err(Refusal::StaleIncarnation { node: name.clone() });
@@ -113,20 +120,22 @@ impl State {
         Ok(())
     }
 
-    /// Ends what belongs to the previous daemon of a node that joins again, and to its previous boot if it rebooted.
+    /// Cleans up when a known node joins again. Ends the fencing attempts that its previous daemon ran. If the node has
+    /// rebooted, also closes the records of its previous boot.
     fn end_previous_incarnation(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId, incarnation: &Incarnation) {
         let Some(node) = self.nodes.get(name) else { return };
-        let previous = node.incarnation.clone();
+        let previous_incarnation = node.incarnation.clone();
         let had_left = node.membership == Membership::Left;
-        self.end_attempts_of(ctx, &previous);
-        // A machine that was admitted again has another `BootId`, even if it has not rebooted.
-        if previous.boot.is_same_boot(&incarnation.boot) {
+        self.end_attempts_run_by(ctx, &previous_incarnation);
+        // Do not compare with `==`: a machine that was admitted again has a different `BootId`, even if it has not
+        // rebooted.
+        if previous_incarnation.boot.is_same_boot(&incarnation.boot) {
             return;
         }
         if had_left {
-            self.end_boot(ctx, name, &previous.boot, &BootEndEvidence::Rebooted);
+            self.end_boot(ctx, name, &previous_incarnation.boot, &BootEndEvidence::Rebooted);
         }
-        self.trust_proven_levels(ctx, name, &previous.boot);
+        self.trust_proven_levels(ctx, name, &previous_incarnation.boot);
     }
 
     pub(crate) fn apply_leave(
@@ -193,7 +202,7 @@ impl State {
         self.check_boot(name, &incarnation.boot)
     }
 
-    /// Like [`State::check_incarnation`], and the node must be online.
+    /// Refuses a command unless it comes from the current daemon of a node, and the node is online.
     pub(crate) fn check_online(&self, name: &NodeId, incarnation: &Incarnation) -> Result<(), Refusal> {
         match self.check_incarnation(name, incarnation)?.membership {
             Membership::Online => Ok(()),
@@ -234,7 +243,7 @@ impl State {
                 return Err(Refusal::NotAllowed { reason: format!("{name} has not left and is not proven off") });
             }
         }
-        self.pin_node_numbers(name);
+        self.store_node_numbers(name);
         self.nodes.remove(name);
         self.admitted.remove(name);
         self.previously_distrusted.extend(self.distrusted_devices.remove(name).unwrap_or_default().into_keys());
@@ -250,18 +259,20 @@ impl State {
     }
 
     /// Raises the feature level of the cluster, once every member supports the new one.
-    pub(crate) fn apply_raise_level(&mut self, level: u32) -> Result<(), Refusal> {
-        if level <= self.feature_level {
+    pub(crate) fn apply_raise_feature_level(&mut self, new_level: u32) -> Result<(), Refusal> {
+        if new_level <= self.feature_level {
             return Err(Refusal::NothingToDo);
         }
-        if level > FEATURE_LEVEL {
-            return Err(Refusal::NotAllowed { reason: format!("feature level {level} is not known here") });
+        if new_level > FEATURE_LEVEL {
+            return Err(Refusal::NotAllowed { reason: format!("feature level {new_level} is not known here") });
         }
-        if let Some((name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < level) {
-            return Err(Refusal::NotAllowed { reason: format!("{name} does not support feature level {level} yet") });
+        if let Some((name, _)) = self.nodes.iter().find(|(_, node)| node.feature_level < new_level) {
+            return Err(Refusal::NotAllowed {
+                reason: format!("{name} does not support feature level {new_level} yet"),
+            });
         }
-        self.feature_level = level;
-        if level >= STRICT_LEVEL
+        self.feature_level = new_level;
+        if new_level >= STRICT_LEVEL
             && let Some(spec) = self.spec().cloned()
         {
             self.reconcile_primaries(&spec);

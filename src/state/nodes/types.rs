@@ -14,7 +14,7 @@ use std::sync::Arc;
 pub struct NodeState {
     pub membership: Membership,
     pub incarnation: Incarnation,
-    /// The entry that accepted the newest `Join`. Observations that began before it are dropped.
+    /// The index of the log entry in which the node last joined. Probes that began earlier are refused.
     pub joined_at: LogIndex,
     pub since_ms: u64,
     /// The addresses that the node reported when it joined. Addresses in its `Node` document take precedence.
@@ -31,28 +31,29 @@ pub struct NodeState {
     /// Boots that were proven off. They can never join or hold claims again.
     #[serde(rename = "burnt")]
     pub fenced_boots: BTreeSet<BootId>,
-    /// Boots that were heard after they had been proven off.
+    /// Boots that sent heartbeats after they had been proven off.
     #[serde(rename = "contradicted")]
     pub contradicted_boots: BTreeSet<BootId>,
     /// The node's daemon announced that it restarts. False again after its next `Join`.
     pub restarting: bool,
     pub suspicion: Option<Suspicion>,
-    /// The number of the last suspicion. A `Clear` names its suspicion, so a late one cannot clear a newer suspicion.
+    /// The sequence number of the last suspicion of this node. A `Clear` command names this number, so a late command
+    /// cannot end a newer suspicion.
     pub last_suspicion: u64,
-    /// The newest `Node` document with its fencing devices. It is kept after git removed it, so that the node can still
-    /// be fenced.
+    /// The node's newest `Node` manifest, with its fencing devices. It stays here after it was removed from git, so
+    /// that the node can still be fenced.
     pub document: Option<Arc<NodeDocument>>,
-    /// The target has a `Node` document for this node.
+    /// Whether the target has a `Node` manifest for this node.
     pub listed: bool,
     /// When this node was fenced within the last hour.
     #[serde(rename = "fenced_ms")]
     pub fence_times_ms: Vec<u64>,
     /// Fencing devices that this node could not use at its last check. Deleted when the boot ends.
     pub bad_devices: BTreeMap<DeviceId, UnusableDevice>,
-    /// The watchdog that this boot has armed, and its lease times.
+    /// The watchdog that the node has armed in its current boot, with the timing of its lease.
     pub watchdog: Option<WatchdogReport>,
-    /// The last boot that was proven off because its lease ran out. The machine may still be on: it may have stopped
-    /// all resources in time, so that its watchdog did not fire.
+    /// The last boot that was proven off because its watchdog lease expired. The machine may still be on: if it stopped
+    /// all resources in time, its watchdog did not fire.
     #[serde(rename = "lease_over")]
     pub lease_expired_boot: Option<BootId>,
 }
@@ -62,7 +63,7 @@ pub enum Membership {
     /// The node has joined, but a fencing attempt against it is still open.
     Joining,
     Online,
-    /// The node is not heard. It may still run all its resources.
+    /// The node's heartbeats are missing. It may still run all its resources.
     Suspect,
     /// The node's boot is proven off.
     Fenced,
@@ -78,7 +79,8 @@ pub struct Suspicion {
     pub reason: String,
 }
 
-/// A boot whose reports are ignored, and why.
+/// A boot of a node whose disk lost data or was restored from a backup. The cluster ignores its reports and fences the
+/// node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CondemnedBoot {
     pub boot: BootId,
@@ -91,7 +93,7 @@ pub struct Leader {
     pub node: NodeId,
     pub incarnation: Incarnation,
     pub term: u64,
-    /// A new leader may set the agreed time to its own clock once.
+    /// True until the leader's first `Tick`, which may advance the cluster's shared clock to the leader's wall clock.
     pub may_set_clock: bool,
 }
 
@@ -104,8 +106,10 @@ pub struct NodeDocument {
 /// What a node reports about its armed watchdog.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogReport {
+    /// The kind, identity and timeout of the watchdog device.
     pub facts: WatchdogInfo,
-    /// The lease times that the node uses. They can differ from those in git until the node has reported the new ones.
+    /// The timing of the watchdog lease that the node uses. It can differ from the manifests until the node has applied
+    /// a change.
     pub timing: LeaseTiming,
 }
 
@@ -125,6 +129,7 @@ pub struct FenceAttempt {
     /// The index into the node's fencing levels, from 0.
     pub level: u32,
     pub devices: Vec<DeviceId>,
+    /// The daemon that runs the fence agents.
     pub executor: Incarnation,
     pub executor_node: NodeId,
     pub action: FencingAction,
@@ -158,14 +163,14 @@ pub enum SwitchOnState {
 pub struct LevelTrustKey {
     pub node: NodeId,
     pub level: u32,
-    /// The digest of the level's agents and non-secret parameters.
+    /// The digest of the agents and non-secret parameters of the fencing level's devices.
     pub digest: Digest,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LevelTrust {
     pub by: String,
-    /// How the operator knows that the level works. Empty if a fencing proved it.
+    /// How the operator knows that the fencing level works. Empty if a successful fencing proved it.
     pub reason: String,
     pub at_ms: u64,
 }
@@ -204,14 +209,15 @@ impl NodeState {
         }
     }
 
-    /// Whether this boot can never join again: it is proven off, or another machine has joined under its name.
+    /// Whether this boot can never join again: it is proven off, or its machine was replaced by another one with the
+    /// same node name.
     pub fn has_boot_ended(&self, boot: &BootId) -> bool {
         self.fenced_boots.iter().any(|fenced| fenced.is_same_boot(boot))
             || boot.machine_number() < self.incarnation.boot.machine_number()
     }
 
-    /// Takes this node's document from a spec. If the spec has none, the last one stays, so that the node can still be
-    /// fenced.
+    /// Updates the stored `Node` manifest from a spec. If the spec has none, the old manifest stays, so that the node
+    /// can still be fenced.
     pub(crate) fn adopt_document(&mut self, spec: &Spec, name: &NodeId) {
         self.listed = spec.nodes.contains_key(name);
         if let Some(document) = NodeDocument::from_spec(spec, name) {
@@ -239,7 +245,7 @@ impl NodeState {
 }
 
 impl NodeDocument {
-    /// A node of a spec, with the fencing devices that its levels name. None: the spec has no such node.
+    /// Looks up a node in a spec, together with the devices of its fencing levels. None if the spec has no such node.
     pub fn from_spec(spec: &Spec, name: &NodeId) -> Option<Arc<Self>> {
         let node = spec.nodes.get(name)?;
         let devices = node.fencing.iter().flatten();

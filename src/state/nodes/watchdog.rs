@@ -1,4 +1,5 @@
-//! Evidence by time alone: the lease of a boot has run out, and its watchdog has fired by then.
+//! Watchdog fencing. A node holds a lease, which the leader renews by acknowledging its heartbeats. Once the lease has
+//! expired, the node has stopped its services or was reset by its watchdog, so its boot counts as over.
 //!
 //! Input: the watchdog reports of nodes, and the leader's statement that it waited. Output: the boot is proven off, or
 //! the reason why not.
@@ -6,7 +7,8 @@
 //! Invariants:
 //! - a report counts only for the boot that made it;
 //! - a boot without a report, or whose lease is too short for its watchdog, is never proven off this way;
-//! - the leader must have waited for the longer of two leases: the one that the node uses and the one in git;
+//! - the leader's statement names one suspicion. If the node's heartbeats resumed in between, there is a new suspicion,
+//!   and the statement is refused;
 //! - the leader's statement names one suspicion. If the node was heard in between, there is a new suspicion, and the
 //!   statement is refused;
 //! - during maintenance time proves nothing. After it, time proves nothing until the node has reported its watchdog
@@ -49,14 +51,15 @@ pub enum LeaseEvidenceError {
 }
 
 impl State {
-    /// How long after its last acknowledged heartbeat the current boot of a node is over.
+    /// How long the leader must wait after the node's last acknowledged heartbeat until the node's boot counts as over.
+    /// Fails if waiting proves nothing for this node.
     pub fn lease_expiry_wait(&self, name: &NodeId) -> Result<Duration, LeaseEvidenceError> {
         if self.watchdog_of(name).is_none() {
             return Err(LeaseEvidenceError::NoWatchdogLevel { node: name.clone() });
         }
-        let voters = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
-        if voters < MIN_WATCHDOG_VOTERS {
-            return Err(LeaseEvidenceError::TooFewVoters { node: name.clone(), voters });
+        let voter_count = self.spec().map_or(0, |spec| spec.nodes.values().filter(|node| node.role.votes()).count());
+        if voter_count < MIN_WATCHDOG_VOTERS {
+            return Err(LeaseEvidenceError::TooFewVoters { node: name.clone(), voters: voter_count });
         }
         if self.is_disarmed(name) {
             return Err(LeaseEvidenceError::Disarmed { node: name.clone() });
@@ -81,13 +84,13 @@ impl State {
         Ok(report.timing.lease_ttl.max(self.lease_timing().lease_ttl))
     }
 
-    /// The lease times in git.
+    /// The timing of watchdog leases that the target's manifests set.
     pub fn lease_timing(&self) -> LeaseTiming {
         self.spec().map_or(LeaseTiming::DEFAULT, |spec| spec.cluster.watchdog)
     }
 
-    /// The watchdog device that forms a whole fencing level of this node. The node's stored document decides, or the
-    /// spec if there is none.
+    /// The watchdog device of the first fencing level of this node that has only watchdogs. The levels come from the
+    /// node's stored `Node` manifest, or from the target if none is stored.
     pub fn watchdog_of(&self, name: &NodeId) -> Option<DeviceId> {
         let spec = self.spec()?;
         if !spec.cluster.fencing.enabled {
@@ -106,7 +109,7 @@ impl State {
         None
     }
 
-    /// Whether this node runs on a lease, so that time alone may prove it off.
+    /// Whether this node uses watchdog fencing, so that an expired lease may prove it off.
     pub fn is_leased(&self, name: &NodeId) -> bool {
         self.watchdog_of(name).is_some() || self.nodes.get(name).is_some_and(|node| node.watchdog.is_some())
     }
@@ -121,7 +124,8 @@ impl State {
         self.node_overrides(name).any(|override_| override_.kind == OverrideKind::Disarm)
     }
 
-    /// Whether the whole node is in maintenance: through the cluster, the node, or each single resource.
+    /// Whether everything on the node is in maintenance. The maintenance may be set for the cluster, for the node, or
+    /// for every single resource.
     pub fn is_node_in_maintenance(&self, name: &NodeId) -> bool {
         let Some(spec) = self.spec() else { return false };
         let mut overridden_resources: BTreeSet<&ResourceId> = BTreeSet::new();
@@ -137,15 +141,17 @@ impl State {
             && spec.resources.iter().all(|(name, resource)| resource.maintenance || overridden_resources.contains(name))
     }
 
-    /// Whether time proves nothing because the node is in maintenance. Older versions do not have this rule.
+    /// Whether an expired lease is no evidence because the node is in maintenance. Older hafen versions do not have
+    /// this rule.
     fn is_lease_evidence_paused(&self, name: &NodeId) -> bool {
         self.feature_level >= SECTIONS_LEVEL
             && self.is_node_in_maintenance(name)
             && !planted(Planted::MaintenanceElapses)
     }
 
-    /// Deletes watchdog reports when maintenance begins: they prove nothing, and nodes must report again afterwards. A
-    /// suspect node keeps its report, because it may never learn of the maintenance and still keeps to its lease.
+    /// Deletes the watchdog reports of nodes that enter maintenance. These nodes must report their watchdog again
+    /// afterwards. A suspect node keeps its report: it may never learn of the maintenance, so its lease still expires
+    /// as usual.
     pub(crate) fn clear_watchdog_reports(&mut self) {
         let mut paused_nodes = Vec::new();
         for (name, node) in &self.nodes {
@@ -161,7 +167,8 @@ impl State {
         }
     }
 
-    /// A node reports the watchdog that it has armed, and its lease times. None: it could not arm one.
+    /// Records the watchdog that a node has armed, with its lease timing. `report` is None if the node could not arm
+    /// one.
     pub(crate) fn apply_watchdog(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -197,28 +204,29 @@ impl State {
         Ok(())
     }
 
-    /// Accepts the leader's statement that it has waited out the lease of a suspect boot, which ends that boot.
+    /// Ends a suspect boot, after the leader has stated that it waited until the boot's watchdog lease expired.
     pub(crate) fn apply_watchdog_elapsed(
         &mut self,
         ctx: &mut ApplyContext<'_>,
         leader: &Incarnation,
         name: &NodeId,
         boot: &BootId,
-        suspicion: u64,
+        suspicion_number: u64,
         waited_ms: u64,
     ) -> Result<(), Refusal> {
         self.check_leader(leader)?;
         let node = self.check_boot(name, boot)?;
-        // If the node was heard and lost again, this is a new suspicion, and the time counted for the old one does not
-        // count.
-        let is_same_suspicion =
-            node.suspicion.as_ref().is_some_and(|current| current.number == suspicion && current.boot == *boot);
+        // If the node came back and was lost again, there is a new suspicion. The time that the leader waited during
+        // the old one proves nothing.
+        let is_same_suspicion = node.suspicion.as_ref().is_some_and(|current_suspicion| {
+            current_suspicion.number == suspicion_number && current_suspicion.boot == *boot
+        });
         if node.membership != Membership::Suspect || !is_same_suspicion {
             return Err(Refusal::NotAllowed { reason: format!("{name} was heard meanwhile") });
         }
-        let lease = self.lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
-        if u128::from(waited_ms) < lease.as_millis() {
-            let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", lease.as_millis());
+        let required_wait = self.lease_expiry_wait(name).map_err(Refusal::not_allowed)?;
+        if u128::from(waited_ms) < required_wait.as_millis() {
+            let reason = format!("the lease of {name} runs for {} ms, not {waited_ms}", required_wait.as_millis());
             return Err(Refusal::NotAllowed { reason });
         }
         self.cancel_attempts_against(name, "its watchdog was faster");
@@ -232,12 +240,12 @@ impl State {
 
 /// Whether a fencing device is a watchdog. Its definition in the node's stored document takes precedence.
 fn is_watchdog(spec: &Spec, document: Option<&NodeDocument>, device: &DeviceId) -> bool {
-    let stored = document.and_then(|document| document.devices.get(device));
-    stored.or(spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
+    let stored_device = document.and_then(|document| document.devices.get(device));
+    stored_device.or(spec.devices.get(device)).is_some_and(FencingDevice::is_watchdog)
 }
 
 /// Whether a fencing level of this node has a device that is not a watchdog.
 fn has_power_device(document: &NodeDocument) -> bool {
-    let mut names = document.node.fencing.iter().flatten();
-    names.any(|name| document.devices.get(name).is_some_and(|device| !device.is_watchdog()))
+    let mut device_names = document.node.fencing.iter().flatten();
+    device_names.any(|name| document.devices.get(name).is_some_and(|device| !device.is_watchdog()))
 }

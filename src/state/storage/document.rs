@@ -1,7 +1,7 @@
 //! A state as a JSON document, for people and for plans that are made outside the cluster.
 //!
-//! Answers: which nodes are there, what runs where, and how did it go? Input → output: a [`State`] → a
-//! [`StateDocument`], and back. The way back also needs a spec.
+//! The document says which nodes exist, what runs where, and what has failed. A [`State`] converts to a
+//! [`StateDocument`] and back. Converting back also needs a spec (the compiled manifests).
 //!
 //! The document leaves out what equals the manifests. A claim without a `definition` was started as the manifests say,
 //! and a listed node is described by its own `Node` document. A document with a `target` contains its manifests
@@ -30,7 +30,7 @@ use std::sync::Arc;
 
 const API_VERSION: &str = "hafen/v1alpha1";
 const KIND: &str = "State";
-/// The default index of a state that never was in a log.
+/// The log index that is assumed where a document gives none.
 const DEFAULT_INDEX: LogIndex = LogIndex(1);
 
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -83,9 +83,9 @@ documents! {
     struct StateDocument {
         api_version: String,
         kind: String,
-        /// Wall time, ms since 1970.
+        /// The time of the state, in ms since 1970.
         now_ms: u64,
-        /// The online nodes have a quorum.
+        /// Whether the online nodes have a quorum.
         #[serde(default = "default_true", skip_serializing_if = "is_true")]
         quorum: bool,
         #[serde(default, skip_serializing_if = "is_default")]
@@ -108,7 +108,8 @@ documents! {
         probes: Vec<ProbeEntry>,
         #[serde(default, skip_serializing_if = "is_default")]
         overrides: BTreeMap<OverrideId, OverrideEntry>,
-        /// The tickets of this site. A ticket that is missing here is not granted.
+        /// The multi-site tickets (as in Pacemaker's booth) of this cluster. A ticket that is missing here is not
+        /// granted.
         #[serde(default, skip_serializing_if = "is_default")]
         tickets: BTreeMap<String, TicketState>,
         #[serde(default, skip_serializing_if = "is_default")]
@@ -150,8 +151,10 @@ documents! {
         attributes: BTreeMap<String, String>,
         #[serde(default, skip_serializing_if = "is_default")]
         permanent_attributes: BTreeMap<String, String>,
+        /// The boots that were proven off.
         #[serde(default, skip_serializing_if = "is_default")]
         burnt: BTreeSet<BootId>,
+        /// The boots that sent heartbeats after they had been proven off.
         #[serde(default, skip_serializing_if = "is_default")]
         contradicted: BTreeSet<BootId>,
         #[serde(default, skip_serializing_if = "is_default")]
@@ -160,18 +163,20 @@ documents! {
         suspicion: Option<Suspicion>,
         #[serde(default, skip_serializing_if = "is_default")]
         last_suspicion: u64,
+        /// Whether the manifests have a `Node` document for this node.
         #[serde(default = "default_true", skip_serializing_if = "is_true")]
         listed: bool,
         /// The last `Node` document of a node that is no longer in the manifests.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         document: Option<NodeDocument>,
+        /// When the node was fenced within the last hour.
         #[serde(default, skip_serializing_if = "is_default")]
         fenced_ms: Vec<u64>,
         #[serde(default, skip_serializing_if = "is_default")]
         bad_devices: BTreeMap<DeviceId, UnusableDevice>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         watchdog: Option<WatchdogReport>,
-        /// The last boot that was proven off because its lease ran out.
+        /// The last boot that was proven off because its watchdog lease expired.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         lease_over: Option<BootId>,
     }
@@ -182,7 +187,7 @@ documents! {
         phase: Phase,
         role: Role,
         epoch: Epoch,
-        /// None: the current incarnation of the node.
+        /// The boot and daemon start that holds the claim. None means the node's current ones.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incarnation: Option<Incarnation>,
         /// The definition with which the instance was started. None: the one in the manifests.
@@ -194,8 +199,10 @@ documents! {
         granted_at: LogIndex,
         #[serde(default = "default_index", skip_serializing_if = "is_default_index")]
         changed_at: LogIndex,
+        /// The instances that had to run before this claim was granted.
         #[serde(default, skip_serializing_if = "is_default")]
         after: Vec<InstanceId>,
+        /// Whether a probe found the instance running without a claim.
         #[serde(default, skip_serializing_if = "is_default")]
         found: bool,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -246,7 +253,7 @@ documents! {
         resource: ResourceId,
         node: NodeId,
         reading: MonitorResult,
-        /// None: the current incarnation of the node.
+        /// The boot and daemon start that ran the probe. None means the node's current ones.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         incarnation: Option<Incarnation>,
         /// [`hafen_model::Resource::identity_digest`] of the definition that was probed. None: the definition in the
@@ -322,9 +329,9 @@ impl StateDocument {
 
     /// The state that this document describes together with these manifests.
     pub fn to_state(&self, spec: &Spec) -> State {
-        let mut restored = self.clone();
-        restored.restore_redacted(spec);
-        restored.build_state(spec)
+        let mut unredacted_document = self.clone();
+        unredacted_document.restore_redacted(spec);
+        unredacted_document.build_state(spec)
     }
 
     fn build_state(&self, spec: &Spec) -> State {
@@ -483,7 +490,8 @@ impl ClaimEntry {
         let current = state.current_definitions.get(&entry.instance.resource).copied();
         let definition = match entry.definition {
             Some(definition) => state.store_definition(definition),
-            // The manifests do not know this resource, so its definition is unknown.
+            // Use the definition from the manifests. If they lack the resource, the default digest stands for an
+            // unknown definition.
             None => current.unwrap_or_default(),
         };
         let claim = Claim {
@@ -561,13 +569,13 @@ impl HistoryEntry {
 impl ProbeEntry {
     fn from_probe(state: &State, key: &ProbeKey, probe: &Probe) -> Self {
         let node_incarnation = state.current_incarnation(&key.node);
-        let current = state.current_identity(&key.resource);
+        let current_identity = state.current_identity(&key.resource);
         Self {
             resource: key.resource.clone(),
             node: key.node.clone(),
             reading: probe.reading,
             incarnation: Some(probe.incarnation.clone()).filter(|incarnation| *incarnation != node_incarnation),
-            identity: Some(probe.identity).filter(|identity| Some(*identity) != current),
+            identity: Some(probe.identity).filter(|identity| Some(*identity) != current_identity),
             at: probe.at,
             text: probe.text.clone(),
         }
@@ -587,8 +595,8 @@ impl ProbeEntry {
 }
 
 impl OverrideEntry {
-    fn from_override(entry: &Override) -> Self {
-        let Override { scope, kind, by, reason, since_ms, expires_ms } = entry.clone();
+    fn from_override(override_: &Override) -> Self {
+        let Override { scope, kind, by, reason, since_ms, expires_ms } = override_.clone();
         Self { scope, kind, by, reason, since_ms, expires_ms }
     }
 

@@ -1,9 +1,8 @@
 //! Exports a running cluster as a document that may be given away: with its manifests, and without secrets.
 //!
-//! Input → output: a [`State`] and the documents of the target's manifests → a [`StateDocument`] in which [`REDACTED`]
-//! replaces three things: every value whose name says that it is a secret, every password within an address or a
-//! setting, and every repetition of these anywhere else. And back: a hidden value is taken from the manifests that the
-//! document is read with, if the rest of its text matches.
+//! The export is a [`StateDocument`] in which [`REDACTED`] replaces three things: values whose name marks them as
+//! secrets, passwords within addresses and settings, and every other occurrence of these strings. When the document is
+//! read, a redacted value is restored from the caller's manifests, if the rest of the string matches.
 //!
 //! Invariant: read together with the target's own manifests, the document gives the same state again, as far as a
 //! document can hold it.
@@ -57,7 +56,7 @@ pub struct TargetEntry {
     /// The check level (`OCF_CHECK_LEVEL`) of each resource's monitors.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
-    /// The sets of files, without their texts.
+    /// The file sets, without the contents of their templates.
     #[serde(default, skip_serializing_if = "FileSets::is_empty")]
     pub files: FileSets,
     /// The status of each file set on each node.
@@ -66,10 +65,10 @@ pub struct TargetEntry {
     /// Which replicas have the newest data.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub primaries: BTreeMap<ResourceId, PrimaryRecord>,
-    /// The settings of each `VirtualMachine` that its resource does not have.
+    /// The settings of each `VirtualMachine` beyond those that every resource has.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub guests: BTreeMap<ResourceId, Arc<Guest>>,
-    /// What each guest was started with.
+    /// The settings with which each guest was started.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub started: BTreeMap<ResourceId, Arc<Guest>>,
     /// The disks of guests.
@@ -113,7 +112,8 @@ impl StateDocument {
     ///
     /// # Errors
     ///
-    /// Hiding a secret has changed a text that must have a fixed form, so that the document cannot be read again.
+    /// Fails if redacting a secret has changed a string with a fixed syntax, so that the document cannot be parsed
+    /// again.
     pub fn export(state: &State, documents: &ManifestListing) -> Result<Self, DocumentError> {
         let mut document = Self::from_state(state);
         document.target = state.target.as_ref().zip(state.spec()).map(|(target, spec)| TargetEntry {
@@ -134,17 +134,17 @@ impl StateDocument {
         });
         let params = state.definitions.values().flat_map(|definition| &definition.resource.params);
         let devices = state.spec().into_iter().flat_map(|spec| spec.devices.values());
-        let pairs = params.chain(devices.flat_map(|device| &device.params));
-        let fields = pairs.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
-        let secrets = SecretRedactor::from_fields(fields);
+        let all_params = params.chain(devices.flat_map(|device| &device.params));
+        let fields = all_params.map(|(name, text)| (name.as_str(), text.as_str())).chain(documents.fields());
+        let redactor = SecretRedactor::from_fields(fields);
         document.redact_encrypted_secrets();
-        let mut redacted = serde_json::to_value(&document)?;
-        redact_json(&mut redacted, "", JsonTextOrigin::Field, &secrets);
-        Ok(serde_json::from_value(redacted)?)
+        let mut document_json = serde_json::to_value(&document)?;
+        redact_json(&mut document_json, "", JsonTextOrigin::Field, &redactor);
+        Ok(serde_json::from_value(document_json)?)
     }
 
-    /// Removes encrypted secrets: somebody could keep them until a key is found. The part by which two secrets are
-    /// compared stays.
+    /// Removes the ciphertext of encrypted secrets, because somebody could store it until a key leaks. The part that is
+    /// used to compare two secrets stays.
     fn redact_encrypted_secrets(&mut self) {
         let mut secrets = Vec::new();
         for claim in &mut self.claims {
@@ -170,7 +170,7 @@ impl StateDocument {
         }
     }
 
-    /// Replaces hidden values with those of these manifests.
+    /// Replaces redacted parameter values with the real values from this spec.
     pub(crate) fn restore_redacted(&mut self, spec: &Spec) {
         for claim in &mut self.claims {
             let Some(spec_resource) = spec.resources.get(&claim.instance.resource) else { continue };
@@ -194,18 +194,18 @@ impl StateDocument {
 
 /// Replaces each redacted parameter with its value in the manifests, if redacting that value gives the same text.
 fn restore_params(params: &mut BTreeMap<String, String>, spec_params: &BTreeMap<String, String>) {
-    let secrets = SecretRedactor::from_fields(spec_params.iter().map(|(name, text)| (name.as_str(), text.as_str())));
+    let redactor = SecretRedactor::from_fields(spec_params.iter().map(|(name, text)| (name.as_str(), text.as_str())));
     for (name, text) in params {
         if text.contains(REDACTED)
             && let Some(spec_value) = spec_params.get(name)
-            && secrets.redact_field(name, spec_value) == *text
+            && redactor.redact_field(name, spec_value) == *text
         {
             *text = spec_value.clone();
         }
     }
 }
 
-/// Where a text in a document comes from.
+/// Where a string in an exported JSON document comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum JsonTextOrigin {
     /// A field of a hafen type.
@@ -215,23 +215,23 @@ enum JsonTextOrigin {
 }
 
 /// Hides the secrets in a JSON value. The recursion is bounded, because hafen's types have a limited depth.
-fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, secrets: &SecretRedactor) {
+fn redact_json(value: &mut Value, name: &str, origin: JsonTextOrigin, redactor: &SecretRedactor) {
     match value {
         Value::String(text) if origin == JsonTextOrigin::UserMap || FREE_TEXT_FIELDS.contains(&name) => {
-            *text = secrets.redact_field(name, text)
+            *text = redactor.redact_field(name, text)
         }
         // The other fields hold names, states and file positions. Only passwords in addresses and settings are hidden
         // there.
         Value::String(text) => *text = hafen_model::text::redact::redact(text),
         Value::Array(items) => {
             for item in items {
-                redact_json(item, name, origin, secrets);
+                redact_json(item, name, origin, redactor);
             }
         }
         Value::Object(fields) => {
             let origin = if USER_MAP_FIELDS.contains(&name) { JsonTextOrigin::UserMap } else { JsonTextOrigin::Field };
             for (key, value) in fields {
-                redact_json(value, key, origin, secrets);
+                redact_json(value, key, origin, redactor);
             }
         }
         Value::Null | Value::Bool(_) | Value::Number(_) => {}

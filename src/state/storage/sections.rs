@@ -1,4 +1,4 @@
-//! Sections: what format 3 adds to stored specs and states. Each section has a name.
+//! Sections: the named blocks of JSON that storage format 3 appends to stored specs and states.
 //!
 //! A section is the JSON of a struct whose fields all have defaults, so a new field needs no new format. Each section
 //! names the feature level that a program needs to read it. A program with a lower level halts, because it would lose
@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Programs of this feature level can read format 3.
+/// From this feature level on, all nodes can read storage format 3, which adds named JSON sections to states and specs.
 pub const SECTIONS_LEVEL: u32 = 3;
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,11 +23,12 @@ pub struct Sections(BTreeMap<String, Section>);
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Section {
+    /// The feature level that a program needs to read this section.
     level: u32,
     json: Vec<u8>,
 }
 
-/// The section `evidence` of a state.
+/// The stored form of the state's fields about distrusted boots, fencing devices and probes.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct EvidenceSection {
@@ -40,7 +41,7 @@ struct EvidenceSection {
     once_distrusted: BTreeSet<DeviceId>,
 }
 
-/// The section `agents` of a state.
+/// The stored form of the cluster-wide attributes and the numeric ids of nodes.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct AgentsSection {
@@ -48,7 +49,7 @@ struct AgentsSection {
     node_numbers: BTreeMap<NodeId, u32>,
 }
 
-/// The section `alarms` of a state, by the position of each alarm.
+/// The stored form of the causes and acknowledgements of alarms. The keys are indexes into `State::alarms`.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct AlarmsSection {
@@ -56,7 +57,7 @@ struct AlarmsSection {
     acknowledged: BTreeMap<usize, String>,
 }
 
-/// The section `files` of a state.
+/// The stored form of the state's file reports and records of primaries.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct FilesSection {
@@ -65,7 +66,7 @@ struct FilesSection {
     primaries: BTreeMap<ResourceId, PrimaryRecord>,
 }
 
-/// The section `guests` of a state.
+/// The stored form of the disks of guests, and of the settings with which guests were started.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct GuestsSection {
@@ -73,7 +74,7 @@ struct GuestsSection {
     started: BTreeMap<ResourceId, Arc<Guest>>,
 }
 
-/// The section `rollout` of a state.
+/// The stored form of the fields of [`Rollout`] that format 2 does not have.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct RolloutSection {
@@ -82,35 +83,35 @@ struct RolloutSection {
     taken_over: BTreeSet<ResourceId>,
 }
 
-/// The section `maintenance` of a state.
+/// The stored form of `State::awaited_monitors`.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct MaintenanceSection {
     awaited_monitors: BTreeMap<ResourceId, BTreeMap<NodeId, hafen_model::LogIndex>>,
 }
 
-/// The section `fencing` of a state.
+/// The stored form of `State::fenced_for_stop`.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct FencingSection {
     fenced_for_stop: BTreeMap<ResourceId, NodeId>,
 }
 
-/// The section `cluster` of a spec.
+/// The stored form of a spec's cluster settings that format 1 does not have.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct ClusterSection {
     scoring: Scoring,
 }
 
-/// The section `monitors` of a spec.
+/// The stored form of the monitor depths (`OCF_CHECK_LEVEL`) of a spec's resources.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct MonitorsSection {
     depths: BTreeMap<ResourceId, MonitorDepths>,
 }
 
-/// The section `specs` of a state: the sections of each of its specs.
+/// The stored form of the newer fields of each spec in a state, by the digest of the spec.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct SpecsSection {
@@ -146,7 +147,7 @@ impl Sections {
     }
 
     /// Refuses sections with unknown names. Call it after all known sections were taken.
-    fn check_none_left(&self) -> Result<(), SnapshotError> {
+    fn check_no_unknown_sections(&self) -> Result<(), SnapshotError> {
         match self.0.keys().next() {
             Some(name) => Err(SnapshotError::Damaged(format!("no section is called {name}"))),
             None => Ok(()),
@@ -175,7 +176,8 @@ impl Sections {
             }
         }
         sections.put("alarms", SECTIONS_LEVEL, &alarms);
-        // An older program would drop the newer fields of these records.
+        // From feature level 4 on, the sections `files` and `guests` have fields that an older hafen version would
+        // drop. So they require that level too.
         let records_level = state.feature_level.clamp(SECTIONS_LEVEL, STRICT_LEVEL);
         sections.put(
             "files",
@@ -234,7 +236,7 @@ impl Sections {
                 sections.restore_into_spec(Arc::make_mut(spec))?;
             }
         }
-        self.check_none_left()
+        self.check_no_unknown_sections()
     }
 
     /// The sections of a spec: its fields that format 1 does not have.
@@ -255,12 +257,12 @@ impl Sections {
         spec.depths = monitors.depths;
         spec.files = self.take("files")?;
         spec.guests = self.take("guests")?;
-        self.check_none_left()
+        self.check_no_unknown_sections()
     }
 }
 
-/// Clears the fields of a spec that a cluster of this feature level cannot store. A program that does not know a
-/// section would refuse the target, while others accept it.
+/// Clears the fields of a spec that a cluster of this feature level cannot store. Otherwise nodes with an older version
+/// would refuse the target, while the others accept it.
 pub fn clear_unsupported_fields(spec: &mut Spec, feature_level: u32) {
     if feature_level < SECTIONS_LEVEL {
         spec.cluster.scoring = Scoring::default();

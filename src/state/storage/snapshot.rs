@@ -36,7 +36,7 @@ pub enum SnapshotError {
     Damaged(String),
 }
 
-/// What format 2 adds to a state. It is stored behind the bytes of format 1.
+/// The fields that storage format 2 adds to a state. They are appended after the bytes of format 1.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Format2Fields {
     notices: BTreeMap<Epoch, Notice>,
@@ -63,7 +63,7 @@ pub fn encode(state: &State) -> Vec<u8> {
         outbox: state.outbox.clone(),
     };
     let sections = Sections::from_state(state);
-    let mut format = format_of_records(state);
+    let mut format = min_format_of_records(state);
     if format2_fields != Format2Fields::default() {
         format = format.max(2);
     }
@@ -80,8 +80,8 @@ pub fn encode(state: &State) -> Vec<u8> {
     bytes
 }
 
-/// The first format that has all enum variants in the claims and the history of a state.
-fn format_of_records(state: &State) -> u8 {
+/// The lowest storage format that can encode all enum variants in the claims and the history of a state.
+fn min_format_of_records(state: &State) -> u8 {
     let mut format = 1;
     for claim in state.claims.values() {
         if matches!(claim.phase, Phase::Reloading | Phase::Migrated) {

@@ -1,8 +1,8 @@
 //! What happens when a move fails. A move is optional, so its failure must cost neither the service nor a node.
 //!
-//! `migrate_to` fails → the source is probed. If the instance runs there, its claim is `Running` again, and the target
-//! is cleaned up: its claim is `Stopping`, with the failure of the migration. If it does not run there, both ends are
-//! settled (`migration`).
+//! If `migrate_to` fails, the source node is probed. If the instance still runs there, the source's claim becomes
+//! `Running` again. The target's claim becomes `Stopping` and carries the failure, so that the target is cleaned up. If
+//! the instance does not run on the source, both nodes stop it and release their claims (see the parent module).
 //!
 //! Invariants:
 //! - an instance whose claim is not yet `Migrated` belongs to its source;
@@ -23,14 +23,15 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, NodeId, ResourceId, Spec};
 
 impl Claim {
-    /// A move to or from this node has failed, and what is left of the instance here must be stopped.
+    /// Whether a migration to or from the claim's node has failed, so that the remains of the instance there must be
+    /// stopped.
     pub fn is_migration_cleanup(&self) -> bool {
         let Some(failure) = &self.failure else { return false };
         self.phase == Phase::Stopping && matches!(failure.action, ActionKind::MigrateTo | ActionKind::MigrateFrom)
     }
 
-    /// Like [`Claim::is_migration_cleanup`], and no agent here was asked to receive the instance. So if a probe does
-    /// not find the instance here, it is not here.
+    /// Whether this claim cleans up after a migration that failed before `migrate_from` was called on its node. In that
+    /// case, a probe that does not find the instance proves that it is not on the node.
     pub fn never_arrived(&self) -> bool {
         self.is_migration_cleanup()
             && self.failure.as_ref().is_some_and(|failure| failure.action == ActionKind::MigrateTo)
@@ -38,8 +39,8 @@ impl Claim {
 }
 
 impl State {
-    /// Whether the source must be probed: its migration ended before it reported that everything was sent, so only a
-    /// probe tells whether the instance still runs there.
+    /// Whether the source node of a migration must be probed. That is the case if the migration ended before
+    /// `migrate_to` reported success. Only a probe can then tell whether the instance still runs on the source.
     pub fn needs_source_probe(&self, key: &ClaimKey) -> bool {
         let Some(claim) = self.claims.get(key) else { return false };
         if self.feature_level < SECTIONS_LEVEL || claim.phase != Phase::MigratingTo {
@@ -51,7 +52,8 @@ impl State {
         self.active_migration(&key.instance).is_none()
     }
 
-    /// Applies what a report means for a move. Called after every report, with the claim as it was before.
+    /// Updates the migration of an instance after an operation was reported. `previous_claim` is the claim as it was
+    /// before the report was applied.
     pub(crate) fn update_migration(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -74,7 +76,8 @@ impl State {
                 if previous_claim.phase == Phase::MigratingTo {
                     self.apply_source_probe(ctx, report, previous_claim, kind);
                 }
-                // After any failure it is unknown whether the instance is still here, and its stop succeeds either way.
+                // After a failed check, it is unknown whether the instance is still on this node. A successful stop
+                // would not tell, because a stop also succeeds for an absent instance.
                 let may_be_missing = match kind {
                     None | Some(FailureKind::NotRun) => false,
                     Some(FailureKind::Died) => true,
@@ -90,7 +93,8 @@ impl State {
         }
     }
 
-    /// Whether an instance that is being stopped may have been moved away by hand, and no probe has looked yet.
+    /// Whether an instance that is being stopped may have been migrated away by hand, and no probe has checked that
+    /// yet.
     pub fn may_have_left(&self, key: &ClaimKey, claim: &Claim) -> bool {
         if self.feature_level < SECTIONS_LEVEL || claim.phase != Phase::Stopping || claim.failure.is_some() {
             return false;
@@ -112,20 +116,21 @@ impl State {
         definition.is_some_and(|definition| definition.resource.migratable && definition.clone.is_none())
     }
 
-    /// Discards all probes of a resource, so that it starts nowhere until every node has looked for it again.
+    /// Discards all probe results of a resource, so that it starts nowhere until every node has probed it again.
     pub(crate) fn require_reprobe(&mut self, resource: &ResourceId) {
         self.probes.retain(|probe, _| probe.resource != *resource);
         self.reprobe_since.insert(resource.clone(), self.index);
     }
 
-    /// Handles a failed `migrate_to`: the target is banned, and the source is not blamed.
+    /// Handles a failed `migrate_to`. The instance is banned from the target node, and no failure is counted for the
+    /// source node.
     fn handle_send_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, kind: FailureKind) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let text = FailureText { action: ActionKind::MigrateTo, outcome: "did not begin" }.format(key);
         let failure = claim.failure.get_or_insert(ClaimFailure::new(ActionKind::MigrateTo, kind, ctx.at_ms, text));
         failure.fence = false;
         let failure = failure.clone();
-        // The move has failed, not the instance that runs here, so the failure does not count for this node.
+        // Only the migration has failed, not the instance itself, so the failure does not count for the source node.
         self.decrement_fail_count(key);
         if let Some(target) = self.failed_migration_target(key) {
             self.record_failed_move(&key.instance, &target, &failure.text);
@@ -140,18 +145,22 @@ impl State {
     /// The node to which the instance of this claim was to migrate.
     fn failed_migration_target(&self, source: &ClaimKey) -> Option<NodeId> {
         let resource = &source.instance.resource;
-        let claimed = self
+        let claimed_node = self
             .claims_of(resource)
             .find(|(key, claim)| key.instance == source.instance && claim.phase == Phase::MigratingFrom)
             .map(|(key, _)| &key.node);
-        // If the target is already lost, only the assignment or the operator's override still names it.
-        let assigned = self.assignment.get(&source.instance).map(|assignment| &assignment.to.node);
-        let requested = self.requested_move_target(resource);
-        [claimed, assigned, requested].into_iter().flatten().find(|target| **target != source.node).cloned()
+        // If the target node has lost its claim, only the assignment or the operator's override still names that node.
+        let assigned_node = self.assignment.get(&source.instance).map(|assignment| &assignment.to.node);
+        let requested_node = self.requested_move_target(resource);
+        [claimed_node, assigned_node, requested_node]
+            .into_iter()
+            .flatten()
+            .find(|target| **target != source.node)
+            .cloned()
     }
 
-    /// An instance could not arrive on this node, by migration or by a start. If it was a migration, or only an
-    /// operator's override wanted the instance here, the node is not fenced for this.
+    /// Handles a failed `migrate_from` or start on the node of `key`. The node is not fenced if the failed operation
+    /// was a migration, or if only an operator's override sent the instance there.
     fn handle_arrival_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let has_ended_override = self.end_move_overrides(ctx, &key.instance.resource, &key.node, None);
         let Some(failure) = self.claims.get_mut(key).and_then(|claim| claim.failure.as_mut()) else { return };
@@ -161,10 +170,10 @@ impl State {
         }
     }
 
-    /// A failed cleanup after a move is reported and tried again. The node is fenced for it only if the service runs
-    /// nowhere and nothing else runs on the node.
+    /// Handles a stop that failed while it cleaned up after a failed migration. The stop is tried again. The node is
+    /// fenced only if the service runs nowhere and nothing else runs on the node.
     fn handle_cleanup_failure(&mut self, key: &ClaimKey, previous_claim: &Claim) {
-        if !self.is_worth_sparing(key) || planted(Planted::WishFences) {
+        if !self.would_fencing_do_harm(key) || planted(Planted::WishFences) {
             return;
         }
         let Some(previous_failure) = &previous_claim.failure else { return };
@@ -179,10 +188,11 @@ impl State {
         }
     }
 
-    /// Whether the instance of this key runs on another node, or another instance runs on its node.
-    fn is_worth_sparing(&self, key: &ClaimKey) -> bool {
-        self.claims.iter().any(|(other, claim)| {
-            other != key && claim.is_running() && (other.instance == key.instance || other.node == key.node)
+    /// Whether fencing `key.node` would do more harm than good: the instance runs on another node, or another instance
+    /// runs on `key.node`.
+    fn would_fencing_do_harm(&self, key: &ClaimKey) -> bool {
+        self.claims.iter().any(|(other_key, claim)| {
+            other_key != key && claim.is_running() && (other_key.instance == key.instance || other_key.node == key.node)
         })
     }
 
@@ -204,8 +214,8 @@ impl State {
                     claim.failure.clone_from(&previous_claim.failure);
                 }
             }
-            // The claim is settled like any failed one, whatever the monitor's `onFail` says, because nobody knows how
-            // far the migration got.
+            // Nobody knows how far the migration got. So the instance is stopped and its claim released, whatever the
+            // monitor's `onFail` says.
             _ => {
                 let kind = failure_kind.unwrap_or(FailureKind::Failed);
                 let text = format!("{key} does not run there after a migration that failed");
@@ -220,8 +230,8 @@ impl State {
         }
     }
 
-    /// The instance has not left. Its claim is `Running` again, and anything that arrived at the target is cleaned up
-    /// there.
+    /// Handles a failed migration whose instance still runs on the source node. The source's claim becomes `Running`
+    /// again, and the target node must stop whatever has arrived there.
     fn resume_on_source(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let failure = claim.failure.take();
@@ -230,20 +240,21 @@ impl State {
         let text = format!("{key} runs on: it has not moved");
         ctx.emit_claim_event(EventKind::Found, key, text);
         let mut has_target_claim = false;
-        for other in self.other_claims_mut(key) {
-            if other.phase != Phase::MigratingFrom {
+        for target_claim in self.other_claims_mut(key) {
+            if target_claim.phase != Phase::MigratingFrom {
                 continue;
             }
             has_target_claim = true;
-            other.phase = Phase::Stopping;
-            other.changed_at = ctx.index;
-            other.since_ms = ctx.at_ms;
+            target_claim.phase = Phase::Stopping;
+            target_claim.changed_at = ctx.index;
+            target_claim.since_ms = ctx.at_ms;
             if let Some(failure) = &failure {
-                other.failure = Some(ClaimFailure { action: ActionKind::MigrateTo, fence: false, ..failure.clone() });
+                target_claim.failure =
+                    Some(ClaimFailure { action: ActionKind::MigrateTo, fence: false, ..failure.clone() });
             }
         }
-        // No claim names the target any more, so the instance may have reached any node. All nodes must look for it
-        // again.
+        // The target node's claim is gone, so it is unknown which node the instance may have reached. All nodes must
+        // probe the resource again.
         if !has_target_claim {
             self.require_reprobe(&key.instance.resource);
         }
@@ -255,7 +266,7 @@ impl State {
         }
     }
 
-    /// Records that a move to this node failed, so that it is not tried again at once. Other nodes may be tried.
+    /// Records that a move to `target` failed, so that this node is not tried again at once. Other nodes may be tried.
     fn record_failed_move(&mut self, instance: &InstanceId, target: &NodeId, text: &str) {
         let key = ClaimKey { instance: instance.clone(), node: target.clone() };
         let record =
@@ -263,7 +274,8 @@ impl State {
         record.ban_after_failed_migration(self.now_ms, text);
     }
 
-    /// The instance runs on a node that is still banned for it. So the ban came from a failed move, and it is over.
+    /// Lifts the ban of a node on which the instance has just started or arrived. If the node is still banned at that
+    /// point, the ban came from a failed move.
     fn clear_migration_ban(&mut self, key: &ClaimKey) {
         if let Some(record) = self.history.get_mut(key)
             && record.start_failed
@@ -279,7 +291,7 @@ impl State {
         let spec = self.spec()?;
         for override_ in self.overrides.values() {
             if let OverrideKind::Move { to } = &override_.kind
-                && names_resource(spec, &override_.scope, resource)
+                && scope_contains_resource(spec, &override_.scope, resource)
             {
                 return Some(to);
             }
@@ -304,7 +316,7 @@ impl State {
                 OverrideKind::Ban { node } => source == Some(node),
                 _ => false,
             };
-            if !requests_this_move || !names_resource(&spec, scope, resource) {
+            if !requests_this_move || !scope_contains_resource(&spec, scope, resource) {
                 return true;
             }
             let text = format!("{} for {scope} ended: {resource} could not go to {target}", kind.display_name());
@@ -316,7 +328,7 @@ impl State {
 }
 
 /// Whether a scope is this resource, or a group or clone that contains it.
-fn names_resource(spec: &Spec, scope: &OverrideScope, resource: &ResourceId) -> bool {
+fn scope_contains_resource(spec: &Spec, scope: &OverrideScope, resource: &ResourceId) -> bool {
     match scope {
         OverrideScope::Resource(name) => spec.primitives_of(name).contains(&resource),
         OverrideScope::Cluster | OverrideScope::Node(_) => false,

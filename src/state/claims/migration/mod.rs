@@ -1,10 +1,10 @@
 //! Live migration: one running instance has two claims, one on the node that it leaves (the source) and one on the node
 //! where it arrives (the target).
 //!
-//! `Migrate` → the source's claim is `MigratingTo`, the target's claim is `MigratingFrom`, and the two count as one.
-//! First the source's agent sends the instance (`migrate_to`), then the target's agent takes it in (`migrate_from`).
-//! Then the target's claim is `Running`, and the source's claim is settled like any other: stop, a probe that sees it
-//! stopped, release.
+//! The `Migrate` command makes the source's claim `MigratingTo` and grants the target a claim in `MigratingFrom`. The
+//! two claims count as one instance. First the source's agent sends the instance (`migrate_to`), then the target's
+//! agent receives it (`migrate_from`). Then the target's claim is `Running`. The source stops what is left, confirms
+//! that with a probe, and releases its claim.
 //!
 //! Invariants:
 //! - an instance never arrives on a node that has no claim on it;
@@ -14,8 +14,9 @@
 //!   does not run there.
 //!
 //! If sending fails, or the target is lost in the meantime, the source is probed. An instance that still runs there
-//! stays (`failure`). If it does not run there, or has left, nobody knows where it is. Then all its claims are settled,
-//! the source's first, because a stop there also ends the sending. After that the instance is started again.
+//! stays there (see `failure`). Otherwise nobody knows where it is, so every node with a claim stops it and releases
+//! the claim. The source does so first, because its stop also ends the transfer. After that the instance is started
+//! again.
 
 mod failure;
 
@@ -28,12 +29,12 @@ use hafen_model::{Epoch, Incarnation, InstanceId, LogIndex, NodeId, ResourceId};
 pub const MIGRATION_LEVEL: u32 = 2;
 
 impl Phase {
-    /// The instance is leaving this node, or has left it and waits until the target takes it in.
+    /// Whether this is a phase of the source node of a migration: the instance is being sent, or has been sent.
     pub fn is_migration_source(self) -> bool {
         matches!(self, Self::MigratingTo | Self::Migrated)
     }
 
-    /// The claim is one end of a live migration.
+    /// Whether this is a phase of a live migration, on the source node or on the target node.
     pub fn is_migrating(self) -> bool {
         self.is_migration_source() || self == Self::MigratingFrom
     }
@@ -62,30 +63,30 @@ impl State {
         source.zip(target)
     }
 
-    /// Whether the source has sent the instance, so that the target's agent can take it in.
+    /// Whether `migrate_to` has succeeded on the source node, so that the target node can run `migrate_from`.
     pub fn has_source_sent(&self, instance: &InstanceId) -> bool {
         self.active_migration(instance).is_some_and(|(source, _)| self.claims[source].phase == Phase::Migrated)
     }
 
-    /// How many copies the claims of a resource stand for. The two ends of a migration count as one copy.
+    /// How many instances of a resource are claimed. The two claims of a migration count as one instance.
     pub(crate) fn claimed_instance_count(&self, resource: &ResourceId) -> u32 {
-        let mut sources = 0;
-        let mut targets = 0;
-        let mut others = 0;
+        let mut source_count = 0;
+        let mut target_count = 0;
+        let mut other_count = 0;
         for (_, claim) in self.claims_of(resource) {
             if claim.phase.is_migration_source() {
-                sources += 1;
+                source_count += 1;
             } else if claim.phase == Phase::MigratingFrom {
-                targets += 1;
+                target_count += 1;
             } else {
-                others += 1;
+                other_count += 1;
             }
         }
-        others + u32::max(sources, targets)
+        other_count + u32::max(source_count, target_count)
     }
 
-    /// Starts a live migration of a running instance. The node that runs it proposes this. One command changes its
-    /// claim and grants the claim of the target.
+    /// Starts a live migration of a running instance, as proposed by the node that runs it. This one command changes
+    /// the source node's claim and grants a claim to the target node.
     pub(crate) fn apply_migrate(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -93,35 +94,37 @@ impl State {
         epoch: Epoch,
         incarnation: &Incarnation,
         target_node: &NodeId,
-        assignment: LogIndex,
+        assignment_index: LogIndex,
     ) -> Result<(), Refusal> {
         let resource = &key.instance.resource;
         self.check_online(&key.node, incarnation)?;
-        let source_claim = self.check_owner(key, epoch, incarnation)?;
-        if !source_claim.is_steady() {
+        let source_claim = self.check_claim_holder(key, epoch, incarnation)?;
+        if !source_claim.is_running_and_idle() {
             return Err(Refusal::WrongPhase { key: key.clone() });
         }
-        let target = ClaimKey { instance: key.instance.clone(), node: target_node.clone() };
-        let assigned = match self.assignment.get(&key.instance) {
-            Some(assigned)
-                if assigned.to.node == *target_node && *target_node != key.node && assigned.index == assignment =>
+        let target_key = ClaimKey { instance: key.instance.clone(), node: target_node.clone() };
+        let current_assignment = match self.assignment.get(&key.instance) {
+            Some(current_assignment)
+                if current_assignment.to.node == *target_node
+                    && *target_node != key.node
+                    && current_assignment.index == assignment_index =>
             {
-                &assigned.to
+                &current_assignment.to
             }
-            _ => return Err(Refusal::NotAssigned { key: target }),
+            _ => return Err(Refusal::NotAssigned { key: target_key }),
         };
         let target_incarnation = self.known_node(target_node)?.incarnation.clone();
         self.check_online(target_node, &target_incarnation)?;
-        self.check_migratable(key, source_claim, &target)?;
+        self.check_migratable(key, source_claim, &target_key)?;
         if let Some(node) = self.first_unprobed_node(resource) {
             return Err(Refusal::NotProbed { resource: resource.clone(), node: node.clone() });
         }
         if self.claims_of(resource).count() > 1 {
             return Err(Refusal::OverLimit { resource: resource.clone() });
         }
-        self.check_preconditions(&assigned.after)?;
+        self.check_preconditions(&current_assignment.after)?;
 
-        let dependencies = assigned.after.iter().map(|condition| condition.instance.clone()).collect();
+        let dependencies = current_assignment.after.iter().map(|condition| condition.instance.clone()).collect();
         let target_claim = Claim {
             incarnation: target_incarnation,
             phase: Phase::MigratingFrom,
@@ -133,12 +136,12 @@ impl State {
             ..source_claim.clone()
         };
         let epoch = self.next_epoch();
-        self.claims.insert(target.clone(), Claim { epoch, ..target_claim });
+        self.claims.insert(target_key.clone(), Claim { epoch, ..target_claim });
         if let Some(source_claim) = self.claims.get_mut(key) {
             source_claim.phase = Phase::MigratingTo;
             source_claim.changed_at = ctx.index;
         }
-        let text = format!("{target} granted, epoch {epoch}: {} moves there while it runs", key.instance);
+        let text = format!("{target_key} granted, epoch {epoch}: {} moves there while it runs", key.instance);
         ctx.emit_event(EventKind::Claimed, Some(target_node), Some(&key.instance), text);
         Ok(())
     }
@@ -149,14 +152,16 @@ impl State {
         let Some((_, definition)) = self.current_definition(resource) else {
             return Err(Refusal::UnknownResource { resource: resource.clone() });
         };
-        let pinned = self.definitions.get(&source_claim.definition);
-        let is_unchanged = pinned.is_some_and(|pinned| pinned.resource.has_same_agent_and_params(&definition.resource));
+        let claimed_definition = self.definitions.get(&source_claim.definition);
+        let is_unchanged = claimed_definition.is_some_and(|claimed_definition| {
+            claimed_definition.resource.has_same_agent_and_params(&definition.resource)
+        });
         if !definition.resource.migratable || definition.clone.is_some() || !is_unchanged {
             return Err(Refusal::not_allowed(format!("{} does not migrate as it is", source.instance)));
         }
         let nodes = [&source.node, &target.node];
-        // A node whose lease runs out stops everything that it runs. It could not stop an instance that is still
-        // arriving, because it does not see that instance yet.
+        // A node that relies on watchdog fencing stops all its services when it loses contact with the cluster. It
+        // could not stop an instance that is still arriving, because it does not see that instance yet.
         if let Some(node) = nodes.iter().find(|node| self.is_leased(node)) {
             let reason = format!("{node} is fenced by its watchdog alone: what runs there is stopped and started");
             return Err(Refusal::NotAllowed { reason });
@@ -167,15 +172,15 @@ impl State {
         self.check_runnable(target, definition)
     }
 
-    /// The claims that other nodes have on the instance of this key.
+    /// The claims on `key.instance` that nodes other than `key.node` hold.
     fn other_claims_mut(&mut self, key: &ClaimKey) -> impl Iterator<Item = &mut Claim> {
         self.claims
             .iter_mut()
-            .filter(move |(other, _)| other.instance == key.instance && other.node != key.node)
+            .filter(move |(other_key, _)| other_key.instance == key.instance && other_key.node != key.node)
             .map(|(_, claim)| claim)
     }
 
-    /// The instance has arrived and runs. What is left of it on the source is stopped.
+    /// Makes the source node stop the remains of an instance that has arrived and runs on the target node.
     pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
         for claim in self.other_claims_mut(target_key) {
             if claim.phase.is_migration_source() {
@@ -185,8 +190,13 @@ impl State {
         }
     }
 
-    /// If a migration fails at one end, the claim at the other end fails too.
-    pub(crate) fn fail_other_end(&mut self, ctx: &ApplyContext<'_>, failed_key: &ClaimKey, failure: &ClaimFailure) {
+    /// Copies the failure of a migration from one of its two claims (source or target) to the other.
+    pub(crate) fn fail_migration_peer(
+        &mut self,
+        ctx: &ApplyContext<'_>,
+        failed_key: &ClaimKey,
+        failure: &ClaimFailure,
+    ) {
         if planted(Planted::OtherEndForgotten) {
             self.claims.retain(|key, claim| {
                 key.instance != failed_key.instance || key == failed_key || !claim.phase.is_migrating()
@@ -200,19 +210,19 @@ impl State {
         }
     }
 
-    /// Refuses to give up the target's claim while the source may still send. The source may send until it has reported
-    /// that everything is sent, or until a probe sees it stopped. The transfer can go on without the agent that started
-    /// it.
+    /// Refuses to end the target node's claim while the source node may still be sending the instance. The transfer can
+    /// outlive the agent that started it. It is over only when the source reports success, or a probe finds the
+    /// instance stopped there.
     pub(crate) fn check_source_done_sending(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
         if phase != Phase::MigratingFrom {
             return Ok(());
         }
-        for (other, claim) in self.claims_of(&key.instance.resource) {
-            if other.instance != key.instance || other.node == key.node {
+        for (other_key, claim) in self.claims_of(&key.instance.resource) {
+            if other_key.instance != key.instance || other_key.node == key.node {
                 continue;
             }
-            // A claim that was found running belongs to a third node, to which somebody moved the instance by hand. It
-            // sends nothing.
+            // A claim that a probe created belongs to a third node, to which somebody moved the instance by hand. That
+            // node sends nothing.
             let is_on_third_node =
                 self.feature_level >= SECTIONS_LEVEL && claim.found_by_probe && claim.phase == Phase::Running;
             if claim.phase != Phase::Migrated && !is_on_third_node {
@@ -222,18 +232,18 @@ impl State {
         Ok(())
     }
 
-    /// Deletes the probe results that a migration may have made wrong, after it was given up. These are the results of
-    /// its two ends. If the target's claim is already gone, nobody knows which node was the target, so the results of
-    /// all nodes are deleted.
+    /// Deletes the probe results of the source and target node of an aborted migration, because they may be wrong now.
+    /// If the target's claim is already gone, nobody knows which node was the target. Then the results of all nodes are
+    /// deleted.
     pub(crate) fn invalidate_migration_probes(&mut self, key: &ClaimKey, phase: Phase) {
         let resource = &key.instance.resource;
         let other_claims =
-            self.claims_of(resource).filter(|(other, _)| other.instance == key.instance && *other != key);
-        let mut end_nodes: Vec<NodeId> = other_claims.map(|(other, _)| other.node.clone()).collect();
-        let are_both_ends_known = phase == Phase::MigratingFrom || !end_nodes.is_empty();
-        end_nodes.push(key.node.clone());
+            self.claims_of(resource).filter(|(other_key, _)| other_key.instance == key.instance && *other_key != key);
+        let mut involved_nodes: Vec<NodeId> = other_claims.map(|(other_key, _)| other_key.node.clone()).collect();
+        let are_both_ends_known = phase == Phase::MigratingFrom || !involved_nodes.is_empty();
+        involved_nodes.push(key.node.clone());
         self.probes.retain(|probe, _| {
-            probe.resource != *resource || (are_both_ends_known && !end_nodes.contains(&probe.node))
+            probe.resource != *resource || (are_both_ends_known && !involved_nodes.contains(&probe.node))
         });
     }
 }
