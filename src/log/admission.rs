@@ -1,17 +1,19 @@
-//! A voter that starts asks the other members what it acknowledged before, and takes part only after that.
+//! A starting voter checks that its disk has lost nothing, and takes part in Raft only after that.
 //!
-//! At every start the node asks all other members for its floor (`floors`). The answers also show whether the cluster
-//! continued without it (`recover`). Until the round ends, the node answers no vote and no append request, sends none,
-//! does not stand for election, and accepts no proposal, even if openraft believes that this node leads. The round ends
-//! when all members have answered, or when a majority (this node included) has answered and the time for the others is
-//! over (`admission_round`): a machine that is off may stay off. Asking needs no leader and no log, so a whole cluster
-//! can start at once.
+//! At every start the node asks all other members for its floor: the minimum that its disk must contain (see `floors`).
+//! The answers also show whether `hafen recover` has continued the cluster without this node. Until the check ends, the
+//! node sends and answers no vote or append request, does not stand for election, and accepts no proposal. That holds
+//! even if openraft believes that this node leads. The check ends when all members have answered, or when a majority
+//! (this node included) has answered and the others have timed out (`admission_round`). It needs no leader and no log,
+//! so a whole cluster can start at once.
 //!
-//! A voter whose disk is below its floor stops, and so does a node that learns of a newer generation, at the start or
-//! later. Both record the reason on disk. After that their log is only read, to find out what this node ran.
+//! A voter stops if its disk is below its floor. A node also stops whenever it learns of a newer generation, which
+//! means that `hafen recover` has run on another node. In both cases it records the reason on disk. After that its log
+//! is only read, to find out what this node ran.
 //!
-//! A floor from before this machine's join is that of a previous machine of the same name. A member that missed the
-//! replacement still knows it. Such a floor stops nothing, but this node refuses that member until it has caught up.
+//! A floor from before this machine joined belongs to a previous machine of the same name. A member that missed the
+//! replacement still knows that floor. It does not stop this node, but this node refuses that member's requests until
+//! it has caught up.
 
 use super::elections::ElectionControl;
 use super::error::{LogError, RaftRequestError};
@@ -29,21 +31,23 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Timeout of one floor query. Longer than the other node's listener needs for a slow start.
+/// Timeout of one request that asks a member what this node has acknowledged. It allows for a slow start of the
+/// member's listener.
 const FLOOR_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a member that has not answered is asked again.
 const FLOOR_QUERY_PAUSE: Duration = Duration::from_millis(100);
 
-/// Whether this node may vote and acknowledge. Clones share it.
+/// Decides whether this node may vote and acknowledge log entries. All clones of this value share one state.
 #[derive(Clone)]
 pub(super) struct Admission {
     pub(super) own_id: u64,
     joined_at: LogIndex,
     pub(super) floors: FloorTracker,
     pub(super) store: RaftLogStore,
-    /// The snapshot at the start. The log may lack the entries that this snapshot contains.
+    /// The last entry in the snapshot that this node loaded at its start. The log may lack the entries up to this one.
     pub(super) startup_snapshot: Option<LogId>,
     pub(super) elections: ElectionControl,
+    /// How often `hafen recover` has continued the cluster, as far as this node's log knows.
     generation: u64,
     /// The members that this node waits for at the start.
     pub(super) awaited: watch::Sender<AwaitedMembers>,
@@ -78,7 +82,8 @@ impl Admission {
         }
     }
 
-    /// Merges the floors that a request carries. Called before the request itself is handled.
+    /// Records what the sender of a request knows about each voter's disk. Fails if this node must not handle the
+    /// request, for example because its own disk has lost data. Called before the request itself is handled.
     pub(super) async fn merge_and_check_floors(&self, floors: &LogFloors) -> Result<(), RaftRequestError> {
         if floors
             .get(&self.own_id)
@@ -111,12 +116,12 @@ impl Admission {
     }
 
     fn position(&self) -> LogPosition {
-        let stored = self.store.position();
-        LogPosition { last: stored.last.max(self.startup_snapshot), ..stored }
+        let stored_position = self.store.position();
+        LogPosition { last: stored_position.last.max(self.startup_snapshot), ..stored_position }
     }
 
-    /// Whether the log on this disk reaches the entry that admitted this machine.
-    pub(super) fn has_own_join(&self) -> bool {
+    /// Whether the local log contains the entry that admitted this machine to the cluster.
+    pub(super) fn has_own_admission_entry(&self) -> bool {
         self.position().last.map_or(0, |last| last.index) >= self.joined_at.0
     }
 
@@ -125,16 +130,16 @@ impl Admission {
         self.elections.is_admitted() && self.store.halt_reason().is_none()
     }
 
-    /// Another node reported this generation. If it is newer than ours, the cluster continues without this node, so it
-    /// stops for good.
+    /// Stops this node for good if another node reported a newer generation. That means that `hafen recover` has
+    /// continued the cluster without this node.
     pub(super) async fn halt_if_newer_generation(&self, generation: u64) {
         if generation > self.generation && self.store.halt_reason().is_none() {
             self.store.retire(LogError::LeftBehind { path: self.store.path().to_path_buf(), generation }).await;
         }
     }
 
-    /// Another machine has joined under the name of this node, so the cluster continues without this one. The
-    /// generation stays the same: a newer one would stop every member that hears of it.
+    /// Stops this node for good, because another machine has joined under its name. The error carries this node's own
+    /// generation (recovery counter). A higher one would stop every member that learns of it.
     pub(super) async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
             let path = self.store.path().to_path_buf();
@@ -142,14 +147,14 @@ impl Admission {
         }
     }
 
-    /// On the leader: a quorum followed this node `age` ago.
+    /// Records on the leader that a quorum acknowledged it `age` ago.
     pub(super) fn record_quorum(&self, age: Duration) {
         let mut contact = self.lock_quorum_contact();
         contact.last_seen_at = contact.last_seen_at.max(Instant::now().checked_sub(age));
     }
 
-    /// On a follower: the leader reports this commit index. Only an index that grows proves a quorum: a leader that has
-    /// lost its quorum still sends heartbeats.
+    /// Records on a follower the commit index that the leader reports. Only a growing index proves a quorum, because a
+    /// leader that has lost its quorum still sends heartbeats.
     pub(super) fn record_commit(&self, committed: Option<LogId>) {
         let mut contact = self.lock_quorum_contact();
         if contact.committed.is_some() && committed > contact.committed {
@@ -163,14 +168,14 @@ impl Admission {
         self.quorum_contact.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Answers the query of the voter with this Raft id.
+    /// Tells the voter with this Raft id what its disk must contain, as far as this node knows.
     pub(super) fn answer_floor_query(&self, id: u64) -> FloorReply {
         let last_seen_at = self.lock_quorum_contact().last_seen_at;
         let had_recent_quorum = last_seen_at.is_some_and(|seen_at| seen_at.elapsed() < RECENT_QUORUM_WINDOW);
         FloorReply { floor: self.floors.get(id), had_recent_quorum }
     }
 
-    /// Asks the other members, and then lets this node take part.
+    /// Asks the other members whether this node's disk has lost anything. If not, lets this node take part in Raft.
     pub(super) async fn query_members_and_admit<T: Transport>(
         self,
         raft: Raft,
@@ -178,7 +183,7 @@ impl Admission {
         framing: Framing,
         silent_member_timeout: Duration,
     ) {
-        // This log can only be read.
+        // A halted node never takes part in Raft, so there is nothing to ask.
         if self.store.halt_reason().is_some() {
             return;
         }
@@ -230,17 +235,17 @@ impl Admission {
         let own_id = self.own_id;
         let members = raft.with_raft_state(move |state| {
             let membership = state.membership_state.effective().membership();
-            let mut others = OtherMembers::default();
+            let mut members_without_self = OtherMembers::default();
             for (id, node) in membership.nodes() {
                 if *id == own_id {
                     continue;
                 }
-                others.peers.insert(node.name.clone());
+                members_without_self.peers.insert(node.name.clone());
                 if membership.voter_ids().any(|voter| voter == *id) {
-                    others.voters.insert(node.name.clone());
+                    members_without_self.voters.insert(node.name.clone());
                 }
             }
-            others
+            members_without_self
         });
         members.await.ok()
     }
@@ -250,20 +255,21 @@ impl Admission {
 #[derive(Default)]
 struct OtherMembers {
     voters: BTreeSet<NodeId>,
-    /// Voters and learners. A learner is asked too, because an operator may have continued the cluster on it alone.
+    /// All other voters and learners. Learners are asked too, because an operator may have run `hafen recover` on one.
     peers: BTreeSet<NodeId>,
 }
 
-/// The answer to a floor query.
+/// A member's reply to a starting node that asks what its own disk must contain.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FloorReply {
-    /// The floor that the answering node knows for the node that asked.
+    /// The minimum that the asking node must have on its disk, as far as the replying node knows.
     floor: Option<LogFloor>,
     /// Whether the answering node had contact with a quorum recently.
     had_recent_quorum: bool,
 }
 
-/// Asks one member for this node's floor until it answers, or until the answer is no longer needed.
+/// Asks one member what this node's disk must contain. Retries until it replies, or until the reply is no longer
+/// needed.
 async fn query_member<T: Transport>(
     transport: T,
     framing: Framing,
@@ -288,8 +294,8 @@ async fn query_member<T: Transport>(
     }
 }
 
-/// Nodes of the previous release answer without the quorum flag. They also do not wait at their start, so they count as
-/// nodes with a quorum.
+/// Decodes a [`FloorReply`]. Nodes of the previous release omit `had_recent_quorum`. It is taken as true for them,
+/// because they do not wait for silent members at their own start either.
 fn decode_floor_reply(bytes: &[u8]) -> Option<FloorReply> {
     if let Ok(reply) = postcard::from_bytes(bytes) {
         return Some(reply);

@@ -3,22 +3,21 @@
 //! Input: the members, when each of them answered, and whether one of them had a quorum recently. Output: take part, or
 //! wait until a given time. Pure: time is an argument.
 //!
-//! A majority that starts cannot know by itself whether an operator has continued the cluster on another member
-//! (`recover`). Only that member knows it. So the node asks all members, and waits for those that do not answer. It
-//! waits longer if no member had a quorum recently. The wait is limited, because a dead machine never answers and the
-//! others must be able to start without it.
+//! An operator may have run `hafen recover` on one member, and only that member knows it. So a starting node asks all
+//! members, not only a majority, and waits for those that do not answer. It waits longer if no member had a quorum
+//! recently. The wait is limited, because a dead machine never answers and the others must be able to start without it.
 
 use hafen_model::NodeId;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How long a node waits for all members, counted from its start, if the cluster is running. A majority must have
-/// answered in any case. A daemon that starts at the same time has opened its port by then.
+/// How long a node that starts in a running cluster waits for replies from all members. A majority must reply in any
+/// case. The time is enough for a daemon that starts at the same moment to open its port.
 pub(super) const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
-/// If a quorum existed within this time, no operator has continued the cluster with one node since then. That takes
-/// longer: the operator must notice the loss, make sure that the other nodes are off, stop a daemon and start it again.
-/// An idle cluster also shows that it has a quorum: it commits the time every 30 s.
+/// If the cluster had a quorum within this time, nobody can have run `hafen recover` since. A recovery takes longer:
+/// the operator must notice the loss, make sure that the other nodes are off, and restart a daemon. Even an idle
+/// cluster proves its quorum often enough, because it commits an entry every 30 s.
 pub(super) const RECENT_QUORUM_WINDOW: Duration = Duration::from_secs(45);
 
 /// The members that a starting node waits for before it takes part.
@@ -26,30 +25,31 @@ pub(super) const RECENT_QUORUM_WINDOW: Duration = Duration::from_secs(45);
 pub enum AwaitedMembers {
     #[default]
     Nobody,
-    /// These voters have not answered, and without some of them there is no majority. The wait has no limit.
+    /// These voters have not replied, and the others are no majority. The node waits without a time limit.
     Majority(Vec<NodeId>),
-    /// These members have not answered. The cluster may have continued on one of them. The wait lasts at most this
-    /// long.
+    /// A majority has replied, but these members have not. An operator may have run `hafen recover` on one of them. The
+    /// node waits at most for the given time.
     Silent(Vec<NodeId>, Duration),
 }
 
-/// The answers so far, and the rules for waiting.
+/// Tracks which members have replied to a starting node, and decides how long the node waits for the rest.
 pub(super) struct AdmissionRound {
     started_at: Instant,
-    /// The other voters. Members without a vote are only in `silent`.
+    /// The voters other than this node.
     voters: BTreeSet<NodeId>,
-    silent: BTreeSet<NodeId>,
-    majority_since: Option<Instant>,
-    /// A member that answered had a quorum recently.
+    /// The other voters and learners that have not replied yet.
+    silent_members: BTreeSet<NodeId>,
+    majority_reached_at: Option<Instant>,
+    /// Whether any member that replied had contact with a quorum recently.
     had_recent_quorum: bool,
-    /// How long to wait, after a majority has answered, for silent members on which the cluster may have continued.
+    /// How long to wait for the remaining members after a majority has replied.
     silent_member_timeout: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum AdmissionStep {
     Admit,
-    /// Wait for another answer, but not beyond this time if there is one.
+    /// Wait for another reply, until the deadline if one is given.
     Wait(Option<Instant>),
 }
 
@@ -63,8 +63,8 @@ impl AdmissionRound {
         let mut round = Self {
             started_at: now,
             voters,
-            silent: other_members,
-            majority_since: None,
+            silent_members: other_members,
+            majority_reached_at: None,
             had_recent_quorum: false,
             silent_member_timeout,
         };
@@ -74,27 +74,27 @@ impl AdmissionRound {
 
     /// Records that a member has answered.
     pub(super) fn record_reply(&mut self, peer: &NodeId, had_recent_quorum: bool, now: Instant) {
-        self.silent.remove(peer);
+        self.silent_members.remove(peer);
         self.had_recent_quorum |= had_recent_quorum;
         self.update_majority(now);
     }
 
     fn update_majority(&mut self, now: Instant) {
         // This many other voters are a majority together with this node.
-        let majority = self.voters.len().div_ceil(2);
-        if self.voters.difference(&self.silent).count() >= majority {
-            self.majority_since.get_or_insert(now);
+        let required_replies = self.voters.len().div_ceil(2);
+        if self.voters.difference(&self.silent_members).count() >= required_replies {
+            self.majority_reached_at.get_or_insert(now);
         }
     }
 
     pub(super) fn next_step(&self, now: Instant) -> AdmissionStep {
-        let Some(majority_since) = self.majority_since else { return AdmissionStep::Wait(None) };
+        let Some(majority_reached_at) = self.majority_reached_at else { return AdmissionStep::Wait(None) };
         let deadline = if self.had_recent_quorum {
             self.started_at + RUNNING_CLUSTER_TIMEOUT
         } else {
-            majority_since + self.silent_member_timeout
+            majority_reached_at + self.silent_member_timeout
         };
-        if self.silent.is_empty() || now >= deadline {
+        if self.silent_members.is_empty() || now >= deadline {
             AdmissionStep::Admit
         } else {
             AdmissionStep::Wait(Some(deadline))
@@ -102,14 +102,14 @@ impl AdmissionRound {
     }
 
     pub(super) fn awaited(&self) -> AwaitedMembers {
-        if self.majority_since.is_none() {
-            return AwaitedMembers::Majority(self.voters.intersection(&self.silent).cloned().collect());
+        if self.majority_reached_at.is_none() {
+            return AwaitedMembers::Majority(self.voters.intersection(&self.silent_members).cloned().collect());
         }
-        if self.silent.is_empty() {
+        if self.silent_members.is_empty() {
             return AwaitedMembers::Nobody;
         }
         let timeout = if self.had_recent_quorum { RUNNING_CLUSTER_TIMEOUT } else { self.silent_member_timeout };
-        AwaitedMembers::Silent(self.silent.iter().cloned().collect(), timeout)
+        AwaitedMembers::Silent(self.silent_members.iter().cloned().collect(), timeout)
     }
 }
 

@@ -24,7 +24,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Controls when this voter may stand for election; see the module. Clones share it.
+/// Controls when this voter may stand for election; the module comment has the conditions. All clones of this value
+/// share one state.
 #[derive(Clone)]
 pub(super) struct ElectionControl {
     admitted: watch::Sender<bool>,
@@ -48,7 +49,7 @@ impl ElectionControl {
         *self.admitted.borrow()
     }
 
-    /// Becomes true when this node is admitted, and never changes back.
+    /// A channel that becomes true once the startup check of this node's disk has passed. It never changes back.
     pub(super) fn watch_admitted(&self) -> watch::Receiver<bool> {
         self.admitted.subscribe()
     }
@@ -71,8 +72,9 @@ impl ElectionControl {
             .elect(self.is_admitted() && conditions.has_joined && conditions.is_allowed && !conditions.is_backing_off);
     }
 
-    /// Waits until this node has applied the entry at `joined_at`, and then lets it stand.
-    pub(super) async fn await_join(self, raft: Raft, joined_at: LogIndex) {
+    /// Waits until this node has applied the log entry at `joined_at`, which admitted it. Then allows it to stand for
+    /// election.
+    pub(super) async fn allow_after_admission_entry(self, raft: Raft, joined_at: LogIndex) {
         let mut metrics = raft.metrics();
         if metrics.wait_for(|metrics| metrics.last_applied.map_or(0, |id| id.index) >= joined_at.0).await.is_ok() {
             self.update(&raft, |conditions| conditions.has_joined = true);
@@ -101,9 +103,9 @@ impl ElectionControl {
 
 /// How long a voter that stood for election pauses before it may stand again. `random` is in 0..1.
 ///
-/// If two voters stood at the same moment, the one with the shorter pause wins, provided that the other hears of it
-/// before its own pause ends. So the range of pauses is several times as wide as the interval at which openraft checks
-/// its clock.
+/// If two voters stood at the same moment, the one with the shorter pause wins the next election. Its vote request must
+/// arrive before the other's pause ends. So the range of pauses is several times as wide as the interval at which
+/// openraft checks its timers.
 fn election_backoff(config: LogConfig, random: f64) -> Duration {
     config.election_min + (config.election_max * 2).mul_f64(random.clamp(0.0, 1.0))
 }

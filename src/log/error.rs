@@ -5,8 +5,7 @@ use crate::validate::ImplausibleRequest;
 use hafen_model::NodeId;
 use std::path::{Path, PathBuf};
 
-/// `ENOSPC`, `EDQUOT`, `EROFS`, `EACCES`, `EPERM` as Linux numbers them; `io::ErrorKind` does not distinguish all of
-/// them.
+/// The Linux error numbers `ENOSPC` and `EDQUOT`. The next constant has `EROFS`, `EACCES` and `EPERM`.
 const DISK_FULL_ERRNOS: [i32; 2] = [28, 122];
 const READ_ONLY_ERRNOS: [i32; 3] = [30, 13, 1];
 
@@ -26,13 +25,14 @@ pub enum LogError {
          join this node under a new name"
     )]
     Corrupt { path: PathBuf, what: String },
-    /// This node asked the other voters at its start, or one of them reported it later.
+    /// This node's disk lacks data that the node had acknowledged. Another voter reported that, at this node's start or
+    /// later.
     #[error(
         "the log in `{path}` has gone back in time ({what}): the disk was restored from an old copy, emptied or lost what was \
          written; this node must not vote with it; move the data directory away and join this node under a new name"
     )]
     Reverted { path: PathBuf, what: String },
-    /// Reported by a node of a newer generation, or by a node that had heard of that generation.
+    /// `hafen recover` has continued the cluster without this node, or another machine has replaced this node.
     #[error(
         "the cluster goes on in generation {generation}, without this node: this node votes, starts and fences nothing any \
          more; stop hafen here, move the folder of `{path}` away, and `hafen join` with what `hafen token` prints on a node \
@@ -127,8 +127,8 @@ pub enum RaftRequestError {
     TooLarge { limit: usize },
     #[error("the log of this node has stopped: {0}")]
     Stopped(String),
-    /// The cluster continues in a newer generation without this node. The sender has the same old generation, so the
-    /// cluster continues without it too.
+    /// `hafen recover` has continued the cluster without this node. The sender of the request is left behind too,
+    /// because it has the same generation (recovery counter).
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
     #[error("this node has started and still asks the other voters what it acknowledged before")]

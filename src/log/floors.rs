@@ -1,8 +1,8 @@
 //! Records what each voter must have on its disk, to detect a disk that went back in time.
 //!
-//! Raft relies on one rule: what a voter once acknowledged stays on its disk. A disk that was restored from an old
-//! copy, emptied, or lost its last writes breaks this rule silently. Its voter could vote twice in one term, or vote
-//! for a candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
+//! Raft relies on one rule: what a voter once acknowledged stays on its disk. A disk that was restored from a backup,
+//! emptied, or lost its last writes breaks this rule silently. Its voter could vote twice in one term, or vote for a
+//! candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
 //! together. But the other voters know what this voter acknowledged.
 //!
 //! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and,
@@ -17,7 +17,7 @@
 //! received the acknowledgement, and that leader was lost before its next request to any node, or cannot be reached
 //! while the voter starts.
 //!
-//! Detected late: a copy from a time when this node was the only member. The node then asks nobody at its start, and
+//! Detected late: a backup from a time when this node was the only member. The node then asks nobody at its start, and
 //! takes part until another node sends it a request.
 
 use crate::types::{LogId, Vote};
@@ -27,30 +27,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The minimum that a voter must have on its disk.
+/// The minimum that a voter must have on its disk, because it has acknowledged that much. It is called the voter's
+/// floor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct LogFloor {
     /// The voter voted in this term, or followed a leader of this term.
     term: u64,
-    /// The last entry that the voter had in that term. The leader of a later term may have replaced it.
+    /// The last log entry that the voter had in `term`. The leader of a later term may have replaced the entry.
     matched: Option<LogId>,
     /// The last committed entry that the voter had. Committed entries are never replaced.
     committed: Option<LogId>,
 }
 
 impl LogFloor {
-    /// The floor of a voter that has saved this vote.
+    /// The minimum disk content of a voter that has saved this vote.
     pub(super) fn of_voter(vote: &Vote) -> Self {
         Self { term: vote.leader_id().term, ..Self::default() }
     }
 
-    /// The floor of a follower that has all entries up to `matched`. `vote` and `committed` are those of its leader.
+    /// The minimum disk content of a follower that has acknowledged all entries up to `matched`. `vote` and `committed`
+    /// come from its leader's request.
     pub(super) fn of_follower(vote: &Vote, matched: Option<LogId>, committed: Option<LogId>) -> Self {
         Self { matched, committed: matched.min(committed), ..Self::of_voter(vote) }
     }
 
-    /// The floor of the leader with this vote. It has sent all entries up to `last_sent`, and reports `committed` as
-    /// its commit index. A leader writes an entry before it sends it, and replaces no entry of its own term.
+    /// The minimum disk content of the leader with this vote. It has sent all entries up to `last_sent`, and reports
+    /// `committed` as its commit index. A leader writes an entry before it sends it, and replaces no entry of its own
+    /// term.
     pub(super) fn of_leader(vote: &Vote, last_sent: Option<LogId>, committed: Option<LogId>) -> Self {
         Self { matched: last_sent, committed, ..Self::of_voter(vote) }
     }
@@ -65,12 +68,12 @@ impl LogFloor {
         self.committed = self.committed.max(other.committed);
     }
 
-    /// Whether all entries of this floor are older than the entry at `index`.
+    /// Whether `matched` and `committed` both lie before the log entry at `index`.
     pub(super) fn predates(&self, index: LogIndex) -> bool {
         [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
     }
 
-    /// Whether a disk with this position has lost something.
+    /// Whether a disk at this position is below the required minimum, so that it has lost data.
     pub(super) fn is_above(&self, position: &LogPosition) -> bool {
         position.term < self.term
             || position.last < self.committed
@@ -100,19 +103,20 @@ impl fmt::Display for LogPosition {
     }
 }
 
-/// Floors by Raft id, as they are stored and sent.
+/// The minimum that each voter must have on its disk, by Raft id.
 pub(super) type LogFloors = BTreeMap<u64, LogFloor>;
 
-/// The floors of all voters that this node knows, including its own. Clones share it.
+/// Tracks the minimum that each voter, including this node, must have on its disk. All clones of this value share one
+/// state.
 #[derive(Clone, Default)]
 pub(super) struct FloorTracker(Arc<Mutex<FloorTrackerState>>);
 
 #[derive(Default)]
 struct FloorTrackerState {
     floors: LogFloors,
-    /// The current voters. None: not known yet, so floors of any id are kept.
+    /// The Raft ids of the current voters. While they are not known yet (None), floors are accepted for any id.
     voters: Option<BTreeSet<u64>>,
-    /// Some floors are not on disk yet.
+    /// Whether `floors` has changes that are not on disk yet.
     is_dirty: bool,
 }
 
@@ -130,16 +134,16 @@ impl FloorTracker {
     }
 
     pub(super) fn raise(&self, id: u64, floor: &LogFloor) {
-        let mut inner = self.lock();
-        if inner.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
+        let mut tracker_state = self.lock();
+        if tracker_state.voters.as_ref().is_some_and(|voters| !voters.contains(&id)) {
             return;
         }
-        let previous = inner.floors.get(&id).copied();
+        let previous = tracker_state.floors.get(&id).copied();
         let mut raised = previous.unwrap_or_default();
         raised.raise(floor);
         if previous != Some(raised) {
-            inner.floors.insert(id, raised);
-            inner.is_dirty = true;
+            tracker_state.floors.insert(id, raised);
+            tracker_state.is_dirty = true;
         }
     }
 
@@ -149,28 +153,28 @@ impl FloorTracker {
         }
     }
 
-    /// Sets the voters, and forgets the floors of all other nodes: a node that becomes a voter again starts from
-    /// nothing.
+    /// Sets the current voters, and forgets the floors of all other nodes. A removed voter may come back with an empty
+    /// disk.
     pub(super) fn set_voters(&self, voters: BTreeSet<u64>) {
-        let mut inner = self.lock();
-        if inner.voters.as_ref() != Some(&voters) {
-            let previous_count = inner.floors.len();
-            inner.floors.retain(|id, _| voters.contains(id));
-            inner.is_dirty |= inner.floors.len() != previous_count;
-            inner.voters = Some(voters);
+        let mut tracker_state = self.lock();
+        if tracker_state.voters.as_ref() != Some(&voters) {
+            let previous_count = tracker_state.floors.len();
+            tracker_state.floors.retain(|id, _| voters.contains(id));
+            tracker_state.is_dirty |= tracker_state.floors.len() != previous_count;
+            tracker_state.voters = Some(voters);
         }
     }
 
     /// The floors to write to disk, if any of them changed.
     pub(super) fn unsaved(&self) -> Option<LogFloors> {
-        let inner = self.lock();
-        if inner.is_dirty { Some(inner.floors.clone()) } else { None }
+        let tracker_state = self.lock();
+        if tracker_state.is_dirty { Some(tracker_state.floors.clone()) } else { None }
     }
 
     /// Records that these floors are on disk. Floors that were raised in the meantime stay unsaved.
     pub(super) fn mark_saved(&self, floors: &LogFloors) {
-        let mut inner = self.lock();
-        inner.is_dirty &= inner.floors != *floors;
+        let mut tracker_state = self.lock();
+        tracker_state.is_dirty &= tracker_state.floors != *floors;
     }
 
     fn lock(&self) -> MutexGuard<'_, FloorTrackerState> {

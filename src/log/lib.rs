@@ -9,17 +9,18 @@
 //!   never be committed; in every other case it returns `Unknown`;
 //! - a damaged log is never silently shortened: opening it fails, and the error says what to do;
 //! - a node stops its Raft when it must apply a command that it cannot decode; it never guesses;
-//! - a machine neither votes nor stands for election before it has its own join (`admission`, `elections`);
+//! - a machine neither votes nor stands for election before its log has the entry that admitted it (`admission`,
+//!   `elections`);
 //! - a request that contradicts what this node has committed is refused before openraft sees it (`validate`);
 //! - no code triggers an election by hand, and a leader never accepts a follower whose log went back
 //!   (`loosen-follower-log-revert` stays off).
 //!
 //! Deliberately absent: sockets (see [`Transport`]), evidence and claims (`state`), the choice of voters (`daemon`).
 //!
-//! The disk of a voter can go back in time: restored from an old copy, emptied, or without its last writes. The other
-//! voters tell it so. It then stops, and must join under a new name. `floors` and `admission` describe the cases that
-//! nobody notices. A node also stops when it learns of a newer generation. In both cases the node records the reason on
-//! its disk. After that its log can only be read.
+//! The disk of a voter can go back in time: it is restored from a backup, emptied, or loses its last writes. The other
+//! voters detect that. The node then stops, and must join under a new name. `floors` and `admission` describe the cases
+//! that nobody notices. A node also stops when it learns of a newer generation, which means that `hafen recover` has
+//! run on another node. In both cases the node records the reason on its disk. After that its log can only be read.
 //!
 //! Modules:
 //! - `raft` is the handle of the log. `propose` and `membership` add proposals and changes of the members to it.

@@ -32,7 +32,8 @@ pub(super) const LOG_FILE: &str = "log.redb";
 /// Name of the temporary copy that replaces the log file at a start.
 pub(super) const COPY_FILE: &str = "log.redb.new";
 const LOCK_FILE: &str = "log.lock";
-/// How often the lock is tried. [`is_open`] holds it for a moment, so one failure does not prove that the log is open.
+/// How often to try to take the lock file. [`is_open`] holds the lock for a moment, so one failure does not prove that
+/// another daemon has the log open.
 const LOCK_TRIES: u32 = 5;
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 
@@ -63,7 +64,7 @@ pub(super) struct LogFile {
     /// the next transaction.
     committed: Option<LogId>,
     committed_dirty: bool,
-    /// The floors of all voters; also written with the next transaction.
+    /// The minimum that each voter must have on its disk. Changes are written with the next transaction.
     floors: FloorTracker,
     /// Locks the data directory while the file is open.
     _lock: File,
@@ -118,34 +119,34 @@ impl LogFile {
         create: impl FnOnce(&redb::Builder, &Path) -> Result<Database, redb::DatabaseError>,
     ) -> Result<(Self, LoadedLog), LogError> {
         let path = dir.join(LOG_FILE);
-        let existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
-        if existed {
+        let file_existed = path.metadata().is_ok_and(|meta| meta.len() > 0);
+        if file_existed {
             rewrite_log_file(dir)?;
         } else {
             private_open_options().open(&path).map_err(|error| LogError::from_io(&path, &error))?;
         }
         let mut builder = Database::builder();
-        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(existed);
+        builder.set_cache_size(CACHE_BYTES).set_check_integrity_on_open(file_existed);
         let db = create(&builder, &path).map_err(|error| open_error(&path, error))?;
-        let mut disk = Self::from_database(db, path, lock)?;
-        let mut loaded = disk.load()?;
-        disk.committed = loaded.committed;
-        loaded.retirement_reason = disk.read_retirement_reason()?;
-        disk.floors.load(disk.read_meta::<LogFloors>(FLOORS_KEY)?.unwrap_or_default());
+        let mut log_file = Self::from_database(db, path, lock)?;
+        let mut loaded = log_file.load()?;
+        log_file.committed = loaded.committed;
+        loaded.retirement_reason = log_file.read_retirement_reason()?;
+        log_file.floors.load(log_file.read_meta::<LogFloors>(FLOORS_KEY)?.unwrap_or_default());
         let snapshot_exists = dir.join(crate::snapshot::SNAPSHOT_FILE).exists();
-        disk.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
-        if !existed {
+        log_file.check_identity(identity, loaded.last.is_some() || loaded.vote.is_some() || snapshot_exists)?;
+        if !file_existed {
             sync_dir(dir)?;
         }
-        Ok((disk, loaded))
+        Ok((log_file, loaded))
     }
 
     /// Wraps an open database, and creates its tables if it has none.
     fn from_database(db: Database, path: PathBuf, lock: File) -> Result<Self, LogError> {
-        let mut disk =
+        let mut log_file =
             Self { db, path, committed: None, committed_dirty: false, floors: FloorTracker::default(), _lock: lock };
-        disk.create_tables()?;
-        Ok(disk)
+        log_file.create_tables()?;
+        Ok(log_file)
     }
 
     pub(super) fn append(&mut self, records: &[EncodedEntry]) -> Result<(), LogError> {
@@ -162,8 +163,8 @@ impl LogFile {
         self.write_meta(VOTE_KEY, vote)
     }
 
-    /// Appends an entry and replaces vote and identity in one transaction. If `purged` is set, the same transaction
-    /// removes all entries up to it.
+    /// Writes the result of `hafen recover` in one transaction: appends an entry, and replaces the vote and the
+    /// identity. If `purged` is set, also removes all entries up to that one.
     pub(super) fn write_recovery(
         &mut self,
         identity: &LogIdentity,
@@ -174,12 +175,12 @@ impl LogFile {
         let identity = self.encode_meta(IDENTITY_KEY, identity)?;
         let vote = self.encode_meta(VOTE_KEY, vote)?;
         let purged = match purged {
-            Some(upto) => Some((upto, self.encode_meta(PURGED_KEY, &upto)?)),
+            Some(last_purged) => Some((last_purged, self.encode_meta(PURGED_KEY, &last_purged)?)),
             None => None,
         };
         self.write_transaction(|txn| {
-            if let Some((upto, bytes)) = purged {
-                txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+            if let Some((last_purged, bytes)) = purged {
+                txn.open_table(LOG_TABLE)?.retain_in(..=last_purged.index, |_, _| false)?;
                 txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
             }
             txn.open_table(LOG_TABLE)?.insert(record.index, record.bytes.as_slice())?;
@@ -231,10 +232,10 @@ impl LogFile {
     }
 
     /// Removes entries up to `upto`, and records that they existed.
-    pub(super) fn purge(&mut self, upto: LogId) -> Result<(), LogError> {
-        let bytes = self.encode_meta(PURGED_KEY, &upto)?;
+    pub(super) fn purge(&mut self, last_purged: LogId) -> Result<(), LogError> {
+        let bytes = self.encode_meta(PURGED_KEY, &last_purged)?;
         self.write_transaction(|txn| {
-            txn.open_table(LOG_TABLE)?.retain_in(..=upto.index, |_, _| false)?;
+            txn.open_table(LOG_TABLE)?.retain_in(..=last_purged.index, |_, _| false)?;
             txn.open_table(META_TABLE)?.insert(PURGED_KEY, bytes.as_slice())?;
             Ok(())
         })
@@ -246,7 +247,7 @@ impl LogFile {
         Ok(entries)
     }
 
-    /// Writes the values that were waiting for the next transaction. Called when the log is closed.
+    /// Writes the commit index and the voters' floors, if they have unsaved changes. Called when the log is closed.
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
         if self.committed_dirty || self.floors.unsaved().is_some() {
             self.write_transaction(|_| Ok(()))
@@ -271,23 +272,24 @@ impl LogFile {
             purged: self.read_meta(PURGED_KEY)?,
             ..LoadedLog::default()
         };
-        let mut gap = None;
-        let first = loaded.purged.map_or(0, |purged: LogId| purged.index + 1);
-        let mut expected_index = first;
+        let mut first_gap = None;
+        let first_index = loaded.purged.map_or(0, |purged: LogId| purged.index + 1);
+        let mut expected_index = first_index;
         self.for_each_entry(0..=u64::MAX, |entry, size| {
             let id = *entry.get_log_id();
-            if id.index != expected_index && gap.is_none() {
-                gap = Some((expected_index, id.index));
+            if id.index != expected_index && first_gap.is_none() {
+                first_gap = Some((expected_index, id.index));
             }
             expected_index = id.index.saturating_add(1);
             loaded.entry_sizes.insert(id.index, size);
             loaded.last = Some(id);
         })?;
-        if let Some((missing_index, actual_index)) = gap {
+        if let Some((missing_index, actual_index)) = first_gap {
             return Err(self.corrupt_error(format!("entry {actual_index} follows in place of {missing_index}")));
         }
         loaded.last = loaded.last.or(loaded.purged);
-        // This is only a hint. If it pointed past the end of the log, openraft would refuse to start.
+        // The stored commit index is only a hint. If it pointed past the end of the log, openraft would refuse to
+        // start.
         loaded.committed = loaded.committed.min(loaded.last);
         Ok(loaded)
     }
@@ -300,7 +302,8 @@ impl LogFile {
             return Ok(None);
         }
         let lock = lock(&dir.join(LOCK_FILE))?;
-        // redb writes to a file whenever it opens or closes it, so copy the file first, as at a start.
+        // redb writes to a file whenever it opens or closes it. So first rewrite the file, as a normal start does, in
+        // case an earlier fsync failed.
         rewrite_log_file(dir)?;
         catch_redb_panic(&path, || {
             let mut builder = Database::builder();
@@ -310,11 +313,11 @@ impl LogFile {
         })?
     }
 
-    /// Fails if the log belongs to another identity. A new log gets this one.
+    /// Fails if the log belongs to another node, cluster or generation than `expected`. Stores `expected` in a new log.
     fn check_identity(&mut self, expected: &LogIdentity, has_content: bool) -> Result<(), LogError> {
         match self.read_meta::<LogIdentity>(IDENTITY_KEY)? {
-            Some(stored) if stored == *expected => Ok(()),
-            Some(stored) => Err(self.other_identity_error(expected, &stored)),
+            Some(stored_identity) if stored_identity == *expected => Ok(()),
+            Some(stored_identity) => Err(self.other_identity_error(expected, &stored_identity)),
             None if has_content => {
                 Err(self.corrupt_error("it has no identity, or the log was removed while its snapshot stayed"))
             }
@@ -331,7 +334,8 @@ impl LogFile {
         })
     }
 
-    /// Makes a change durably, together with the values that were waiting for the next transaction.
+    /// Commits `change` in one fsynced transaction, together with unsaved changes of the commit index and the voters'
+    /// floors.
     fn write_transaction(
         &mut self,
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
@@ -447,18 +451,18 @@ fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
 
 /// Copies a file to `copy_path`, fsyncs the copy, and renames it over the original.
 fn replace_with_copy(path: &Path, copy_path: &Path) -> std::io::Result<()> {
-    let mut from = File::open(path)?;
-    let mut to = private_open_options().truncate(true).open(copy_path)?;
+    let mut source_file = File::open(path)?;
+    let mut copy_file = private_open_options().truncate(true).open(copy_path)?;
     // Do not use `io::copy`: on some file systems the kernel clones the disk blocks, and these may lack the data whose
     // fsync failed.
     let mut buffer = vec![0; COPY_BUFFER_BYTES];
     loop {
-        match from.read(&mut buffer)? {
+        match source_file.read(&mut buffer)? {
             0 => break,
-            length => to.write_all(&buffer[..length])?,
+            length => copy_file.write_all(&buffer[..length])?,
         }
     }
-    to.sync_all()?;
+    copy_file.sync_all()?;
     std::fs::rename(copy_path, path)
 }
 
@@ -507,11 +511,11 @@ fn open_error(path: &Path, error: redb::DatabaseError) -> LogError {
 /// Encodes a record: format byte, checksum over key and payload, payload.
 fn encode_record<T: Serialize>(key: &[u8], value: &T) -> Result<Vec<u8>, postcard::Error> {
     let payload = postcard::to_stdvec(value)?;
-    let mut out = Vec::with_capacity(1 + CHECKSUM_BYTES + payload.len());
-    out.push(RECORD_FORMAT);
-    out.extend_from_slice(&checksum(key, &payload));
-    out.extend_from_slice(&payload);
-    Ok(out)
+    let mut record = Vec::with_capacity(1 + CHECKSUM_BYTES + payload.len());
+    record.push(RECORD_FORMAT);
+    record.extend_from_slice(&checksum(key, &payload));
+    record.extend_from_slice(&payload);
+    Ok(record)
 }
 
 /// Why a stored record cannot be used.

@@ -24,7 +24,8 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// A learner has caught up if it lacks at most this many entries: they fit into one append request.
 const MAX_CAUGHT_UP_LAG: u64 = 100;
 
-/// Locked while this node makes a change, which has two steps.
+/// Serializes this node's changes of the Raft membership. Each change takes two commits, which must not interleave with
+/// another change.
 pub(super) type MembershipLock = Arc<Mutex<()>>;
 
 impl<T: Transport> RaftLog<T> {
@@ -57,7 +58,9 @@ impl<T: Transport> RaftLog<T> {
         self.require_leader()?;
         let id = raft_id(&node.name);
         match self.member(id) {
-            Some(other) if other.name != node.name => return Err(MembershipError::collision(&node, &other)),
+            Some(colliding_member) if colliding_member.name != node.name => {
+                return Err(MembershipError::collision(&node, &colliding_member));
+            }
             Some(member) if member == node => return Ok(()),
             Some(_) => return self.set_addresses(node).await,
             None => {}
@@ -72,7 +75,9 @@ impl<T: Transport> RaftLog<T> {
         let id = raft_id(&node.name);
         match self.member(id) {
             None => Err(MembershipError::UnknownMember { name: node.name }),
-            Some(other) if other.name != node.name => Err(MembershipError::collision(&node, &other)),
+            Some(colliding_member) if colliding_member.name != node.name => {
+                Err(MembershipError::collision(&node, &colliding_member))
+            }
             Some(member) if member == node => Ok(()),
             Some(_) => {
                 self.change_membership(
@@ -92,23 +97,24 @@ impl<T: Transport> RaftLog<T> {
             return Err(MembershipError::NoVoters);
         }
         self.require_leader()?;
-        let desired: BTreeMap<u64, &NodeId> = voters.iter().map(|name| (raft_id(name), name)).collect();
-        for (id, name) in &desired {
+        let desired_voters: BTreeMap<u64, &NodeId> = voters.iter().map(|name| (raft_id(name), name)).collect();
+        for (id, name) in &desired_voters {
             if self.member(*id).is_none_or(|member| member.name != **name) {
                 return Err(MembershipError::UnknownMember { name: (*name).clone() });
             }
         }
-        let current: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
-        for (id, name) in desired.iter().filter(|(id, _)| !current.contains(id)) {
+        let current_voter_ids: BTreeSet<u64> = self.metrics().membership_config.membership().voter_ids().collect();
+        for (id, name) in desired_voters.iter().filter(|(id, _)| !current_voter_ids.contains(id)) {
             self.wait_until_caught_up(*id, name).await?;
             self.change_membership(ChangeMembers::AddVoterIds(BTreeSet::from([*id])), RemovedVoters::BecomeLearners)
                 .await?;
         }
         // Remove this node last: after that it cannot change the membership any more.
         let own_id = raft_id(&self.inner.identity.node);
-        let mut leaving: Vec<u64> = current.into_iter().filter(|id| !desired.contains_key(id)).collect();
-        leaving.sort_by_key(|id| *id == own_id);
-        for id in leaving {
+        let mut removed_voter_ids: Vec<u64> =
+            current_voter_ids.into_iter().filter(|id| !desired_voters.contains_key(id)).collect();
+        removed_voter_ids.sort_by_key(|id| *id == own_id);
+        for id in removed_voter_ids {
             self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::BecomeLearners)
                 .await?;
         }
@@ -135,15 +141,15 @@ impl<T: Transport> RaftLog<T> {
         self.change_membership(ChangeMembers::RemoveVoters(BTreeSet::from([id])), RemovedVoters::LeaveCluster).await
     }
 
-    /// Only the leader surely knows the current membership. Any other node could wrongly find that the change is
-    /// already made.
+    /// Fails unless this node leads. Only the leader is sure to know the current membership. Any other node could
+    /// wrongly conclude that a change has already been made.
     fn require_leader(&self) -> Result<(), MembershipError> {
         let leadership = view_from_metrics(&self.metrics(), self.inner.admission.elections.is_admitted()).leadership;
         if leadership.is_self { Ok(()) } else { Err(MembershipError::NotLeader { leader: leadership.leader }) }
     }
 
-    /// Waits until a learner has all but the newest entries: a voter that is far behind would reduce availability.
-    /// It must have the entry that added it, because it does not vote without its own join.
+    /// Waits until a learner has all but the newest entries, because a voter that is far behind would reduce
+    /// availability. The learner must also have the entry that added it, or it would refuse to vote.
     async fn wait_until_caught_up(&self, id: u64, name: &NodeId) -> Result<(), MembershipError> {
         let mut metrics = self.inner.raft.metrics();
         let has_caught_up = metrics.wait_for(|metrics| {
@@ -172,9 +178,9 @@ impl<T: Transport> RaftLog<T> {
         members_change: ChangeMembers<u64, RaftNode>,
         removed_voters: RemovedVoters,
     ) -> Result<(), MembershipError> {
-        let retain = matches!(removed_voters, RemovedVoters::BecomeLearners);
+        let keep_as_learners = matches!(removed_voters, RemovedVoters::BecomeLearners);
         let _guard = self.inner.membership_lock.lock().await;
-        let result = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, retain)).await;
+        let result = timeout(CHANGE_TIMEOUT, self.inner.raft.change_membership(members_change, keep_as_learners)).await;
         let error = match result {
             Ok(Ok(_)) => return Ok(()),
             Ok(Err(RaftError::APIError(error))) => error,
@@ -204,8 +210,8 @@ enum RemovedVoters {
     LeaveCluster,
 }
 
-/// Whenever this node leads with a joint configuration that it is not changing itself, commits the new voters of that
-/// configuration. Otherwise the cluster would need a majority of the old voters too, for ever.
+/// Finishes changes of the voters that were interrupted in Raft's joint configuration. Runs until Raft ends, and acts
+/// only while this node leads. Without it, the cluster would need a majority of the old voters too, for ever.
 pub(super) async fn finish_joint_memberships(
     raft: Raft,
     admission: Admission,
@@ -216,7 +222,7 @@ pub(super) async fn finish_joint_memberships(
     while metrics.wait_for(leads_joint_membership).await.is_ok() {
         let guard = membership_lock.lock().await;
         if admission.may_participate() && leads_joint_membership(&raft.metrics().borrow()) {
-            // Adding no voter selects the new half of the configuration that openraft has at that moment.
+            // An empty change makes openraft leave the joint configuration and keep only the new voters.
             let final_change = raft.change_membership(ChangeMembers::AddVoterIds(BTreeSet::new()), true);
             if !matches!(timeout(CHANGE_TIMEOUT, final_change).await, Ok(Ok(_))) {
                 tracing::info!("an interrupted change of voters could not be finished yet");

@@ -1,9 +1,10 @@
 //! RPCs between the nodes of the log, over a [`Transport`] that the caller provides.
 //!
-//! A request is one frame: a format byte, an eight-byte tag of the cluster and its generation, the floors of all voters
-//! that the sender knows (`floors`), and the request; the last two are encoded with postcard. This node sends Raft's
-//! own requests only after it was admitted (`admission`). A frame of another cluster, generation or format is refused
-//! without decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
+//! A request is one frame with four parts: a format byte, an eight-byte hash of the cluster id and generation (see
+//! `recover`), the floors of all voters that the sender knows (see `floors`), and the request itself. The last two are
+//! encoded with postcard. This node sends Raft's own requests only after it was admitted (`admission`). A frame of
+//! another cluster, generation or format is refused without decoding it. An answer is plain postcard. This module never
+//! retries: Raft does, after a short back-off.
 
 use super::admission::Admission;
 use super::error::RaftRequestError;
@@ -21,10 +22,10 @@ use std::future::Future;
 use std::time::Duration;
 use tokio_util::bytes::Bytes;
 
-/// The limit of a snapshot, which is sent whole in one body. A state has some MiB at most; a larger one is an error.
+/// The maximum size of a snapshot request, which is sent in one body. A real state has a few MiB at most.
 pub(super) const MAX_SNAPSHOT_BYTES: usize = 64 << 20;
-/// The limit of any other body: an append request of [`MAX_APPEND_BYTES`](super::store::MAX_APPEND_BYTES) plus one
-/// entry, with a reserve.
+/// The maximum size of every request except a snapshot. It leaves ample room for an append request of
+/// [`MAX_APPEND_BYTES`](super::store::MAX_APPEND_BYTES) plus one entry.
 pub(super) const MAX_RPC_BYTES: usize = 4 << 20;
 /// Timeout for sending, fsyncing and installing a snapshot.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
@@ -32,8 +33,8 @@ const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 const FIRST_BACKOFF: Duration = Duration::from_millis(25);
 const FRAME_FORMAT: u8 = 2;
 const TAG_BYTES: usize = 8;
-/// How many generations ahead of its own a node recognises. Each generation is one operator's decision to continue with
-/// one node.
+/// A node recognises requests whose generation is at most this far ahead of its own. Each `hafen recover` raises the
+/// generation by one.
 const MAX_GENERATIONS_AHEAD: u64 = 16;
 
 /// The kind of a request. Each kind has its own route.
@@ -41,13 +42,13 @@ const MAX_GENERATIONS_AHEAD: u64 = 16;
 pub enum RpcKind {
     Append,
     Vote,
-    /// Up to 64 MiB; the others stay below 4 MiB.
+    /// Sends a whole snapshot, of up to 64 MiB. All other requests stay below 4 MiB.
     Snapshot,
     /// A proposal for the leader.
     Forward,
     /// Asks what the receiver knows about the sender's earlier acknowledgements.
     FloorQuery,
-    /// Reports that the sender's disk went back in time.
+    /// Reports that the sender's disk lost data or was restored from a backup.
     Reverted,
 }
 
@@ -85,7 +86,8 @@ pub enum TransportError {
     /// The peer may have received the request.
     #[error("no answer: {0}")]
     Unknown(String),
-    /// The peer knows a generation in which the sender is no member. The log decides whether that generation is newer.
+    /// The peer says that `hafen recover` has continued the cluster without the sender. `generation` is the peer's
+    /// recovery counter, and the sender stops only if it is higher than its own.
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
     /// Another machine has joined under the name of the sender.
@@ -105,7 +107,8 @@ pub trait Transport: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Bytes, TransportError>> + Send;
 }
 
-/// Encodes and decodes the frames of one cluster and generation.
+/// Encodes and decodes Raft requests. It holds a hash of the cluster id and the generation (the number of recoveries),
+/// with which every request is tagged.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Framing([u8; TAG_BYTES]);
 
@@ -114,14 +117,15 @@ impl Framing {
         Self(short_digest(&[&identity.generation.to_be_bytes(), identity.cluster.as_bytes()]))
     }
 
-    /// The generation of a request, if it is a newer generation of this cluster.
+    /// The generation of the request's sender, if it is higher than this node's. That means that `hafen recover` has
+    /// continued this cluster without this node.
     pub(super) fn newer_generation(self, identity: &LogIdentity, body: &[u8]) -> Option<u64> {
         let tag = body.get(1..=TAG_BYTES)?;
         if tag == self.0 {
             return None;
         }
-        for step in 1..=MAX_GENERATIONS_AHEAD {
-            let generation = identity.generation.saturating_add(step);
+        for generations_ahead in 1..=MAX_GENERATIONS_AHEAD {
+            let generation = identity.generation.saturating_add(generations_ahead);
             if Self::new(&LogIdentity { generation, ..identity.clone() }).0 == tag {
                 return Some(generation);
             }
@@ -153,7 +157,7 @@ impl Framing {
     }
 }
 
-/// Decodes `body` as each kind of request, with and without the floors of a frame. For `fuzzing`.
+/// Decodes `body` as each kind of request, both with and without a leading [`LogFloors`]. Used for fuzzing.
 pub(super) fn decode_all(body: &[u8]) {
     fn decode<T: for<'de> Deserialize<'de>>(body: &[u8]) {
         let _ = postcard::from_bytes::<(LogFloors, T)>(body);
@@ -179,7 +183,8 @@ pub(super) struct RaftConnector<T> {
     pub(super) transport: T,
     pub(super) framing: Framing,
     pub(super) admission: Admission,
-    /// Shorter than an election timeout, so that a returning peer hears from its leader before it stands for election.
+    /// The longest pause before an unreachable peer is contacted again. It is shorter than an election timeout, so that
+    /// a returning peer hears from its leader before it stands for election.
     pub(super) max_backoff: Duration,
 }
 
@@ -215,8 +220,8 @@ impl<T: Transport> RaftPeerConnection<T> {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, Unreachable> {
-        // Send nothing until the others have confirmed that this disk lost nothing: no node may follow this one or vote
-        // for it before that. Raft retries after a pause.
+        // Send nothing until the other members have confirmed that this node's disk lost nothing. Before that, no node
+        // may follow this node or vote for it. Raft retries after a pause.
         if !self.admission.may_participate() {
             return Err(Unreachable::new(&RaftRequestError::NotAdmitted));
         }
@@ -253,10 +258,10 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         let last_sent = rpc.entries.last().map(|entry| *entry.get_log_id()).max(rpc.prev_log_id);
         let matched = match &response {
             AppendEntriesResponse::Success => Some(last_sent),
-            AppendEntriesResponse::PartialSuccess(upto) => Some(*upto),
+            AppendEntriesResponse::PartialSuccess(last_matched) => Some(*last_matched),
             AppendEntriesResponse::Conflict | AppendEntriesResponse::HigherVote(_) => None,
         };
-        // Record the floor before Raft counts this acknowledgement.
+        // Record what the follower must now have on its disk, before Raft counts its acknowledgement.
         if let Some(matched) = matched {
             self.admission.floors.raise(self.peer_id, &LogFloor::of_follower(&rpc.vote, matched, rpc.leader_commit));
         }

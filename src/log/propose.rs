@@ -62,7 +62,8 @@ impl<T: Transport> Log for RaftLog<T> {
             match reply {
                 LeaderReply::Applied(applied) => return self.wait_until_applied(applied, deadline).await,
                 LeaderReply::Unknown(reason) => return Err(ProposeError::Unknown(reason)),
-                // An error means that Raft has ended. The check of the halt above handles that.
+                // Wait briefly for a new leader. The result is ignored: if Raft has ended, the halt check at the top of
+                // the loop returns.
                 LeaderReply::NotLeader => {
                     drop(timeout_at(deadline.min(Instant::now() + RETRY_PAUSE), view_receiver.changed()).await)
                 }
@@ -109,8 +110,8 @@ impl<T: Transport> RaftLog<T> {
         self.write_as_leader(None, request.entry.0.to_vec(), Instant::now() + timeout).await
     }
 
-    /// Whether this node can propose: it leads, is admitted (`view_from_metrics`), and a quorum followed it recently. A
-    /// single voter needs no other node.
+    /// Whether this node can append proposals itself: it leads, and a quorum has acknowledged it recently. A single
+    /// voter needs no acknowledgement.
     fn can_propose(&self, view: &LogView) -> bool {
         let leadership = &view.leadership;
         let stale_after = self.inner.config.election_max * STALE_ELECTION_TIMEOUTS;
@@ -118,15 +119,17 @@ impl<T: Transport> RaftLog<T> {
     }
 
     async fn write_as_leader(&self, only_term: Option<u64>, entry: Vec<u8>, deadline: Instant) -> LeaderReply {
-        let (proposal, appended) = LogProposal::new(only_term, entry);
+        let (proposal, was_appended) = LogProposal::new(only_term, entry);
         let result = timeout_at(deadline, self.inner.raft.client_write(proposal)).await;
         match result {
             Ok(Ok(response)) => {
                 LeaderReply::Applied(Applied { index: LogIndex(response.log_id.index), answers: response.data })
             }
-            // The entry was refused before it was written. After it was written, the same error only means that this
-            // node's copy was overwritten, so the outcome is unknown.
-            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_)))) if !appended.load(Ordering::SeqCst) => {
+            // `ForwardToLeader` is a clear refusal only if the entry never entered the local log. Otherwise it means
+            // that the local entry was overwritten, and the outcome is unknown.
+            Ok(Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))))
+                if !was_appended.load(Ordering::SeqCst) =>
+            {
                 LeaderReply::NotLeader
             }
             Ok(Err(error)) => LeaderReply::Unknown(error.to_string()),
@@ -174,9 +177,9 @@ impl<T: Transport> RaftLog<T> {
 
     /// Waits until this node has applied the committed entry.
     async fn wait_until_applied(&self, applied: Applied, deadline: Instant) -> Result<Applied, ProposeError> {
-        let mut states = self.watch_state();
-        let waited = timeout_at(deadline, states.wait_for(|state| state.index >= applied.index)).await;
-        match waited {
+        let mut state_receiver = self.watch_state();
+        let wait_result = timeout_at(deadline, state_receiver.wait_for(|state| state.index >= applied.index)).await;
+        match wait_result {
             Ok(Ok(_)) => Ok(applied),
             Ok(Err(_)) | Err(_) => Err(ProposeError::Unknown(format!(
                 "it was committed as entry {}, but this node has not applied it in time",

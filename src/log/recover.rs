@@ -1,9 +1,9 @@
 //! Continues the cluster with one node, offline. An operator does this when the other voters are lost.
 //!
-//! It makes one transaction on the closed log of this node: a membership of this node alone, in a higher term, and a
-//! higher generation. Every entry in the log counts as committed from then on, even one that was not. This node leads
-//! as soon as it is started with the new identity. It refuses replicas of the old generation, and they refuse it. They
-//! can return with an empty data directory.
+//! The recovery is one transaction on the closed log of this node. It writes a membership of this node alone, in a
+//! higher term, and raises the generation, which counts recoveries. Every entry in the log counts as committed from
+//! then on, even one that was not. This node leads as soon as it is started with the new identity. Nodes of the old
+//! generation can no longer talk to it. They can return with an empty data directory.
 //!
 //! It does not prove that the other nodes are off, and does not end their claims. The operator declares that they are
 //! off, and the caller commits that statement as evidence afterwards.
@@ -18,14 +18,15 @@ use openraft::{CommittedLeaderId, EntryPayload, Membership};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-/// The generation of the log in a data directory; None if there is no log yet. The daemon must not run. Blocks.
+/// Reads the generation (the number of recoveries) of the log in a data directory. None if there is no log yet. The
+/// daemon must not be running. This call blocks.
 pub fn read_generation(dir: &Path) -> Result<Option<u64>, LogError> {
     Ok(LogFile::read_identity(dir)?.map(|identity| identity.generation))
 }
 
 /// A log that is ready to continue with one node. It is open and locked, but nothing is changed yet.
 pub struct SingleNodeRecovery {
-    disk: LogFile,
+    log_file: LogFile,
     next_identity: LogIdentity,
     vote: Vote,
     membership_entry: EncodedEntry,
@@ -35,42 +36,44 @@ pub struct SingleNodeRecovery {
 }
 
 impl SingleNodeRecovery {
-    /// Checks log and snapshot as a start does, and fails if the node could not start afterwards. The daemon must not
-    /// run. Blocks.
+    /// Prepares the recovery. Checks the log and the snapshot as a normal start does, and fails if the node could not
+    /// start afterwards. The daemon must not be running. This call blocks.
     pub fn prepare(dir: &Path, identity: &LogIdentity, node: RaftNode) -> Result<Self, LogError> {
-        let (disk, loaded) = LogFile::open(dir, identity)?;
+        let (log_file, loaded) = LogFile::open(dir, identity)?;
         if let Some(reason) = loaded.retirement_reason {
             return Err(reason);
         }
         if node.name != identity.node {
-            return Err(disk.other_identity_error(&LogIdentity { node: node.name, ..identity.clone() }, identity));
+            return Err(log_file.other_identity_error(&LogIdentity { node: node.name, ..identity.clone() }, identity));
         }
-        let machine = LogStateMachine::open(dir, StatePublisher::new(), HaltSignal::new())?;
-        machine.check_covers_purged(dir, loaded.purged)?;
-        let snapshot = machine.last_applied();
+        let state_machine = LogStateMachine::open(dir, StatePublisher::new(), HaltSignal::new())?;
+        state_machine.check_covers_purged(dir, loaded.purged)?;
+        let snapshot = state_machine.last_applied();
         let last_ids: Vec<LogId> = loaded.last.into_iter().chain(snapshot).collect();
-        // The new entry must be above both. Otherwise it would count as applied, and would never be read.
-        let Some(index) = last_ids.iter().map(|id| id.index.saturating_add(1)).max() else {
+        // The new entry must come after the end of both the log and the snapshot. Otherwise it would count as applied,
+        // and would never be read.
+        let Some(index) = last_ids.iter().map(|entry_id| entry_id.index.saturating_add(1)).max() else {
             return Err(LogError::Io { path: dir.to_path_buf(), text: "there is no log to go on with".to_owned() });
         };
         let own_id = raft_id(&identity.node);
         let voted_term = loaded.vote.map_or(0, |vote: Vote| vote.leader_id().term);
-        let term = last_ids.iter().map(|id| id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
-        let id = LogId::new(CommittedLeaderId::new(term, own_id), index);
+        let term = last_ids.iter().map(|entry_id| entry_id.leader_id.term).fold(voted_term, u64::max).saturating_add(1);
+        let entry_id = LogId::new(CommittedLeaderId::new(term, own_id), index);
         let members = Membership::new(vec![BTreeSet::from([own_id])], BTreeMap::from([(own_id, node)]));
-        let entry = RaftEntry { log_id: id, payload: EntryPayload::Membership(members) };
+        let entry = RaftEntry { log_id: entry_id, payload: EntryPayload::Membership(members) };
         let membership_entry = EncodedEntry::encode(&entry)
             .map_err(|error| LogError::Io { path: dir.to_path_buf(), text: format!("cannot encode: {error}") })?;
         let next_identity = LogIdentity { generation: identity.generation.saturating_add(1), ..identity.clone() };
         let purge_up_to =
             snapshot.filter(|snapshot_end| loaded.last.is_none_or(|last| last.index < snapshot_end.index));
         // This vote is not committed: the node must first elect itself, in a further term.
-        Ok(Self { disk, next_identity, vote: Vote::new(term, own_id), membership_entry, purge_up_to })
+        Ok(Self { log_file, next_identity, vote: Vote::new(term, own_id), membership_entry, purge_up_to })
     }
 
-    /// Makes the node the only member, in the next generation, and returns its new identity. Blocks.
+    /// Makes the node the only member of the cluster and raises the generation (the number of recoveries). Returns the
+    /// new identity of the log. This call blocks.
     pub fn commit(mut self) -> Result<LogIdentity, LogError> {
-        self.disk.write_recovery(&self.next_identity, &self.vote, &self.membership_entry, self.purge_up_to)?;
+        self.log_file.write_recovery(&self.next_identity, &self.vote, &self.membership_entry, self.purge_up_to)?;
         tracing::warn!(identity = %self.next_identity, index = self.membership_entry.index, "this node goes on alone");
         Ok(self.next_identity)
     }

@@ -22,7 +22,8 @@ impl<T: Transport> RaftLog<T> {
         if let Some(generation) = inner.framing.newer_generation(&inner.identity, &body) {
             inner.admission.halt_if_newer_generation(generation).await;
         }
-        // Report the newer generation to the sender, because it may be unable to reach the nodes of that generation.
+        // Tell the sender that `hafen recover` has continued the cluster elsewhere. The sender may be unable to reach
+        // the recovered node itself.
         if let Some(LogError::LeftBehind { generation, .. }) = inner.halt.get() {
             return Err(RaftRequestError::LeftBehind { generation });
         }
@@ -39,8 +40,8 @@ impl<T: Transport> RaftLog<T> {
                 let (floors, request) = inner.framing.unframe(kind, &body)?;
                 self.handle_snapshot(&floors, request).await
             }
-            // Do not merge the sender's floors here. The sender may have been away for a while, and may know the old
-            // floor of a voter that was removed and then came back with an empty disk.
+            // Ignore what the sender knows about the voters' disks. It may have been away for a while. Its data may
+            // then describe a voter that was since removed and came back with an empty disk.
             RpcKind::Forward => {
                 let (_, request) = inner.framing.unframe(kind, &body)?;
                 encode_response(&self.handle_forwarded(request).await)
@@ -79,15 +80,16 @@ impl<T: Transport> RaftLog<T> {
         let admission = &self.inner.admission;
         self.validator().check_candidate(&request.vote)?;
         admission.merge_and_check_floors(floors).await?;
-        // The candidate counts on the previous machine of this name, which had entries that this one still lacks.
-        if !admission.has_own_join() {
+        // Do not vote before this machine has the entry that admitted it. The candidate may mean the previous machine
+        // of this name, which had entries that this one still lacks.
+        if !admission.has_own_admission_entry() {
             return Err(RaftRequestError::Joining);
         }
         let vote = request.vote;
         let response = self.inner.raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
-        // Record only a vote that this node grants. A candidate without granted votes leads nobody, so it may lose its
-        // own vote without harm. And a rejected candidate may be a copy of a virtual machine: its vote must not make
-        // the original look as if its disk had lost something.
+        // Record the candidate's term as its required minimum only if this node grants the vote. A candidate without
+        // votes leads nobody, so it does no harm if its disk loses that term. Also, a rejected candidate may be a
+        // cloned virtual machine, whose term must not make the original look as if it had lost data.
         if response.vote_granted
             && let Some(candidate) = vote.leader_id().voted_for()
         {
@@ -98,14 +100,15 @@ impl<T: Transport> RaftLog<T> {
 
     async fn handle_snapshot(&self, floors: &LogFloors, request: SnapshotRequest) -> Result<Bytes, RaftRequestError> {
         self.validator().check_snapshot(&request.vote, request.meta.last_log_id)?;
-        // A snapshot of a newer release is passed on: installing it halts this node with the advice to update.
+        // Refuse only a damaged snapshot. A snapshot in a newer format goes on to Raft: installing it halts this node
+        // with the advice to upgrade.
         if let Err(SnapshotError::Damaged(reason)) = codec::decode(&request.state.0) {
             return Err(RaftRequestError::Malformed(reason));
         }
         self.inner.admission.merge_and_check_floors(floors).await?;
         let snapshot = Snapshot { meta: request.meta, snapshot: Box::new(request.state) };
-        let installed = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
-        encode_response(&installed.map_err(|error| self.stopped_error(&error))?)
+        let install_result = self.inner.raft.install_full_snapshot(request.vote, snapshot).await;
+        encode_response(&install_result.map_err(|error| self.stopped_error(&error))?)
     }
 
     fn validator(&self) -> RequestValidator {

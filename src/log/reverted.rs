@@ -1,8 +1,8 @@
-//! A node whose disk went back in time reports this to the others, and they have it fenced.
+//! A node whose disk lost data or was restored from a backup reports this to the other nodes, which then fence it.
 //!
-//! Only this node is certain to find out. The report names its boot: the others must ignore everything that the node
-//! reported in that boot, and the services that run there may be leftovers in the memory of a restored machine. Nodes
-//! of the previous release do not know this request.
+//! Only the affected node is certain to notice the problem. The report names its boot, because the others must ignore
+//! everything that the node reported in that boot. Services may also still run in the memory of a restored virtual
+//! machine. Nodes of the previous release do not know this request.
 
 use super::network::{RpcKind, Transport, TransportError};
 use super::raft::RaftLog;
@@ -15,7 +15,7 @@ use tokio::sync::watch;
 /// Timeout of one request.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The report of a node whose disk went back in time.
+/// A node's report that its disk lost data or was restored from a backup.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RevertReport {
     pub node: NodeId,

@@ -16,7 +16,7 @@ use tokio_util::bytes::Bytes;
 
 /// Name of the snapshot file in the data directory.
 pub(super) const SNAPSHOT_FILE: &str = "log.snapshot";
-/// The last byte is the format.
+/// The first bytes of a snapshot file. The last of them is the format version.
 const MAGIC: &[u8; 8] = b"hafensn\x01";
 
 /// The snapshot of one data directory. The snapshot builder and the installation of a leader's snapshot both write it,
@@ -69,7 +69,8 @@ impl SnapshotFile {
         Ok(read(&self.dir.join(SNAPSHOT_FILE))?.map(|(meta, bytes)| (meta, SerdeBytes(bytes))))
     }
 
-    /// A panic under this lock can only damage the file, and every read checks the file.
+    /// Takes the write lock, even if it is poisoned. A panic under the lock can only damage the file, and every read
+    /// verifies the checksum.
     fn lock(&self) -> MutexGuard<'_, ()> {
         self.write_lock.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,8 +1,8 @@
 //! The state machine that openraft drives: it applies entries, publishes states, and writes and installs snapshots.
 //!
-//! The state is kept only in memory; a start rebuilds it from the snapshot file and the committed log. It is published
+//! The state is held only in memory; a start rebuilds it from the snapshot file and the committed log. It is published
 //! once per applied batch. Its `index` is the index of the last applied entry of any kind, including Raft's own
-//! entries, so every replica has the same bytes at the same index.
+//! entries, so every node has the same bytes at the same index.
 
 use crate::error::LogError;
 use crate::snapshot::{SNAPSHOT_FILE, SnapshotFile};
@@ -58,7 +58,7 @@ impl LogStateMachine {
     /// Starts from the snapshot on disk, if there is one. Blocks while it reads the file.
     pub(super) fn open(dir: &Path, publisher: StatePublisher, halt: HaltSignal) -> Result<Self, LogError> {
         let (snapshot_file, snapshot) = SnapshotFile::open(dir)?;
-        let mut machine = Self {
+        let mut state_machine = Self {
             state: Arc::default(),
             last_applied: None,
             membership: StoredMembership::default(),
@@ -67,9 +67,9 @@ impl LogStateMachine {
             halt,
         };
         if let Some((meta, bytes)) = snapshot {
-            machine.restore(&meta, decode_state(&bytes)?);
+            state_machine.restore(&meta, decode_state(&bytes)?);
         }
-        Ok(machine)
+        Ok(state_machine)
     }
 
     pub(super) fn last_applied(&self) -> Option<LogId> {
@@ -87,7 +87,8 @@ impl LogStateMachine {
         }
     }
 
-    /// The last entry that a durable snapshot contains. The channel closes when this machine is dropped.
+    /// Watches the last log entry that a durable snapshot contains. The channel closes when this state machine is
+    /// dropped.
     pub(super) fn watch_snapshot_end(&self) -> watch::Receiver<Option<LogId>> {
         self.snapshot_file.watch_last_included()
     }
@@ -196,14 +197,14 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: Box<SerdeBytes>) -> Result<(), StorageError> {
         let snapshot_file = self.snapshot_file.clone();
         let owned_meta = meta.clone();
-        let installed = run_blocking(move || {
+        let install_result = run_blocking(move || {
             // Decode first: a snapshot that this version cannot read must not replace one that it can read.
             let state = decode_state(&snapshot.0)?;
             snapshot_file.write(&owned_meta, &snapshot.0)?;
             Ok(state)
         })
         .await;
-        match installed {
+        match install_result {
             Ok(state) => {
                 self.restore(meta, state);
                 Ok(())
@@ -227,7 +228,7 @@ impl RaftStateMachine<TypeConfig> for LogStateMachine {
     }
 }
 
-/// Writes the snapshot of one state while the machine continues to apply entries.
+/// Writes a snapshot of one state while the state machine continues to apply entries.
 pub(super) struct LogSnapshotBuilder {
     state: Arc<State>,
     meta: SnapshotMeta,
@@ -240,13 +241,13 @@ impl RaftSnapshotBuilder<TypeConfig> for LogSnapshotBuilder {
         let state = self.state.clone();
         let meta = self.meta.clone();
         let snapshot_file = self.snapshot_file.clone();
-        let built = run_blocking(move || {
+        let build_result = run_blocking(move || {
             let bytes = codec::encode(&state);
             snapshot_file.write(&meta, &bytes)?;
             Ok(Snapshot { meta, snapshot: Box::new(SerdeBytes(bytes.into())) })
         })
         .await;
-        built.map_err(|error| {
+        build_result.map_err(|error| {
             self.halt.set(&error);
             StorageIOError::write_snapshot(Some(self.meta.signature()), &error).into()
         })

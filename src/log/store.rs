@@ -84,8 +84,8 @@ impl LogFileQueue {
     ) -> Result<T, LogError> {
         let (result_sender, result_receiver) = oneshot::channel();
         let halt = self.halt.clone();
-        self.send(move |disk| {
-            let result = run_unless_halted(&halt, || job(disk));
+        self.send(move |log_file| {
+            let result = run_unless_halted(&halt, || job(log_file));
             // An error means that the caller no longer waits. The work is done anyway.
             let _ = result_sender.send(result);
         })?;
@@ -101,7 +101,7 @@ fn run_unless_halted<T>(halt: &HaltSignal, job: impl FnOnce() -> Result<T, LogEr
     job().inspect_err(|error| halt.set(error))
 }
 
-/// The facts about the log that need no read of the file.
+/// Metadata of the log and its newest entries, held in memory so that most queries need not read the file.
 #[derive(Default)]
 struct LogSummary {
     vote: Option<Vote>,
@@ -146,37 +146,37 @@ impl LogSummary {
     fn clamp(&self, range: &impl RangeBounds<u64>) -> Option<RangeInclusive<u64>> {
         let (&first, _) = self.entry_sizes.first_key_value()?;
         let (&last, _) = self.entry_sizes.last_key_value()?;
-        let low = match range.start_bound() {
-            Bound::Included(low) => *low,
-            Bound::Excluded(low) => low.checked_add(1)?,
+        let start_index = match range.start_bound() {
+            Bound::Included(start_index) => *start_index,
+            Bound::Excluded(start_index) => start_index.checked_add(1)?,
             Bound::Unbounded => first,
         };
-        let high = match range.end_bound() {
-            Bound::Included(high) => *high,
-            Bound::Excluded(high) => high.checked_sub(1)?,
+        let end_index = match range.end_bound() {
+            Bound::Included(end_index) => *end_index,
+            Bound::Excluded(end_index) => end_index.checked_sub(1)?,
             Bound::Unbounded => last,
         };
-        let clamped = low.max(first)..=high.min(last);
-        if clamped.is_empty() { None } else { Some(clamped) }
+        let clamped_range = start_index.max(first)..=end_index.min(last);
+        if clamped_range.is_empty() { None } else { Some(clamped_range) }
     }
 
     /// The beginning of a range that fits into one append request. It has at least one entry.
     fn limit_to_one_request(&self, range: RangeInclusive<u64>) -> RangeInclusive<u64> {
-        let first = *range.start();
-        let mut last = first;
-        let mut bytes = 0;
+        let first_index = *range.start();
+        let mut last_index = first_index;
+        let mut request_bytes = 0;
         for (index, size) in self.entry_sizes.range(range) {
-            bytes += u64::from(*size);
-            if bytes > MAX_APPEND_BYTES {
+            request_bytes += u64::from(*size);
+            if request_bytes > MAX_APPEND_BYTES {
                 break;
             }
-            last = *index;
+            last_index = *index;
         }
-        first..=last
+        first_index..=last_index
     }
 }
 
-/// The log storage that Raft writes to. Clones share everything.
+/// The log storage that Raft writes to. All clones of this value share one file and one cache.
 #[derive(Clone)]
 pub(super) struct RaftLogStore {
     queue: LogFileQueue,
@@ -194,30 +194,30 @@ pub(super) struct RaftLogStore {
 impl RaftLogStore {
     /// Opens the log of this identity and starts its thread. Blocks while it reads the log.
     pub(super) fn open(dir: &Path, identity: &LogIdentity, halt: &HaltSignal) -> Result<Self, LogError> {
-        let (disk, loaded) = LogFile::open(dir, identity)?;
-        Self::from_file(disk, loaded, halt).map_err(|error| LogError::from_io(dir, &error))
+        let (log_file, loaded) = LogFile::open(dir, identity)?;
+        Self::from_file(log_file, loaded, halt).map_err(|error| LogError::from_io(dir, &error))
     }
 
-    pub(super) fn from_file(disk: LogFile, loaded: LoadedLog, halt: &HaltSignal) -> std::io::Result<Self> {
-        let (jobs, queue) = mpsc::channel::<Option<LogFileJob>>();
+    pub(super) fn from_file(log_file: LogFile, loaded: LoadedLog, halt: &HaltSignal) -> std::io::Result<Self> {
+        let (jobs, job_receiver) = mpsc::channel::<Option<LogFileJob>>();
         let (closed_sender, closed) = watch::channel(());
         let thread_halt = halt.clone();
-        let floors = disk.floors().clone();
-        let path = Arc::new(disk.path().to_path_buf());
+        let floors = log_file.floors().clone();
+        let path = Arc::new(log_file.path().to_path_buf());
         std::thread::Builder::new()
             .name("raft-store".to_owned())
-            .spawn(move || run_store_thread(disk, &queue, &thread_halt, closed_sender))?;
+            .spawn(move || run_store_thread(log_file, &job_receiver, &thread_halt, closed_sender))?;
         let LoadedLog { vote, committed, purged, last, entry_sizes, retirement_reason } = loaded;
         let mut summary = LogSummary { vote, committed, purged, last, entry_sizes, ..LogSummary::default() };
         summary.recount_bytes();
-        // Until `with_snapshot_end` names a writer of snapshots, no entry can be purged.
+        // Start with a closed channel, so that no entry can be purged until `with_snapshot_end` sets the real one.
         let (_, snapshot_end) = watch::channel(None);
         let queue = LogFileQueue { jobs, halt: halt.clone() };
         let summary = Arc::new(Mutex::new(summary));
         Ok(Self { queue, summary, floors, path, retirement_reason, snapshot_end, closed })
     }
 
-    /// Sets the source that reports how far durable snapshots reach. Entries up to there may be purged.
+    /// Sets the channel that reports the last entry in a durable snapshot. Entries up to that one may be purged.
     pub(super) fn with_snapshot_end(self, snapshot_end: SnapshotEndWatch) -> Self {
         Self { snapshot_end, ..self }
     }
@@ -235,7 +235,7 @@ impl RaftLogStore {
         self.lock_summary().total_bytes
     }
 
-    /// The floors of all voters. New floors are written with the next transaction.
+    /// The tracker of what each voter must have on its disk. Its changes are written with the next transaction.
     pub(super) fn floors(&self) -> FloorTracker {
         self.floors.clone()
     }
@@ -265,13 +265,13 @@ impl RaftLogStore {
         let halt = self.queue.halt.clone();
         let job_halt = halt.clone();
         let reason = error.clone();
-        let job = move |disk: &mut LogFile| {
+        let job = move |log_file: &mut LogFile| {
             // Stop even if the record cannot be written. After a restart, the other nodes report the reason again.
-            if let Err(error) = disk.retire(&reason) {
+            if let Err(error) = log_file.retire(&reason) {
                 tracing::error!(%error, "it could not be written down that this log must not be used again");
             }
-            // Set the halt inside the job. If two callers report a reason at once, the first one is then both recorded
-            // and reported.
+            // Halt inside the queued job. If two callers retire the log at once, the same reason is then both written
+            // to disk and reported.
             job_halt.set(&reason);
             Ok(())
         };
@@ -282,8 +282,8 @@ impl RaftLogStore {
     /// Closes the file after all jobs in the queue are done. Later calls fail.
     pub(super) async fn close(&self) {
         // An error means that the file is closed, or about to be.
-        let _ = self.queue.send(|disk| {
-            if let Err(error) = disk.flush() {
+        let _ = self.queue.send(|log_file| {
+            if let Err(error) = log_file.flush() {
                 tracing::warn!(%error, "the log was closed, but its last hints could not be written");
             }
         });
@@ -305,21 +305,28 @@ impl RaftLogStore {
                 return Ok(summary.tail.range(range).map(|(_, (entry, _))| entry.clone()).collect());
             }
         }
-        self.queue.call(move |disk| disk.read(range)).await.map_err(|error| StorageIOError::read_logs(&error).into())
+        self.queue
+            .call(move |log_file| log_file.read(range))
+            .await
+            .map_err(|error| StorageIOError::read_logs(&error).into())
     }
 }
 
-/// Waits until a durable snapshot contains everything up to `upto`. This blocks only the thread of the store: Raft
-/// continues, and can receive the snapshot from its leader. No writer of a snapshot waits for this thread, so there is
-/// no deadlock.
-fn wait_for_snapshot(snapshot_end: &mut SnapshotEndWatch, halt: &HaltSignal, upto: LogId) -> Result<(), LogError> {
-    let is_covered = |snapshot_end: &Option<LogId>| *snapshot_end >= Some(upto);
+/// Waits until a durable snapshot contains all entries up to `last_purged`. This blocks only the thread of the store:
+/// Raft continues, and can receive the snapshot from its leader. No writer of a snapshot waits for this thread, so
+/// there is no deadlock.
+fn wait_for_snapshot(
+    snapshot_end: &mut SnapshotEndWatch,
+    halt: &HaltSignal,
+    last_purged: LogId,
+) -> Result<(), LogError> {
+    let is_covered = |snapshot_end: &Option<LogId>| *snapshot_end >= Some(last_purged);
     if is_covered(&snapshot_end.borrow()) {
         return Ok(());
     }
     let mut halt_receiver = halt.subscribe();
     let purge_error =
-        |reason: &str| LogError::Stopped(format!("entries up to {} are not purged: {reason}", upto.index));
+        |reason: &str| LogError::Stopped(format!("entries up to {} are not purged: {reason}", last_purged.index));
     let runtime =
         tokio::runtime::Builder::new_current_thread().build().map_err(|error| purge_error(&error.to_string()))?;
     runtime.block_on(async {
@@ -338,19 +345,19 @@ fn wait_for_snapshot(snapshot_end: &mut SnapshotEndWatch, halt: &HaltSignal, upt
 
 /// The thread of the store. `_closed` is dropped last: when that channel closes, the file can be opened again.
 fn run_store_thread(
-    mut disk: LogFile,
+    mut log_file: LogFile,
     queue: &mpsc::Receiver<Option<LogFileJob>>,
     halt: &HaltSignal,
     _closed: watch::Sender<()>,
 ) {
-    let path = disk.path().to_path_buf();
+    let path = log_file.path().to_path_buf();
     while let Ok(Some(job)) = queue.recv() {
-        if let Err(error) = catch_redb_panic(&path, || job(&mut disk)) {
+        if let Err(error) = catch_redb_panic(&path, || job(&mut log_file)) {
             halt.set(&error);
             break;
         }
     }
-    drop(disk);
+    drop(log_file);
 }
 
 impl RaftLogReader<TypeConfig> for RaftLogStore {
@@ -385,7 +392,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), StorageError> {
         let vote = *vote;
-        self.queue.call(move |disk| disk.save_vote(&vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
+        self.queue.call(move |log_file| log_file.save_vote(&vote)).await.map_err(|e| StorageIOError::write_vote(&e))?;
         self.lock_summary().vote = Some(vote);
         Ok(())
     }
@@ -396,7 +403,7 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), StorageError> {
         self.lock_summary().committed = committed;
-        self.queue.send(move |disk| disk.set_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
+        self.queue.send(move |log_file| log_file.set_committed(committed)).map_err(|e| StorageIOError::write(&e))?;
         Ok(())
     }
 
@@ -423,8 +430,8 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
             }
         }
         let halt = self.queue.halt.clone();
-        let job = move |disk: &mut LogFile| {
-            let result = run_unless_halted(&halt, || disk.append(&records));
+        let job = move |log_file: &mut LogFile| {
+            let result = run_unless_halted(&halt, || log_file.append(&records));
             callback.log_io_completed(result.map_err(std::io::Error::other));
         };
         self.queue.send(job).map_err(|error| StorageIOError::write_logs(&error).into())
@@ -432,16 +439,19 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
 
     async fn truncate(&mut self, log_id: LogId) -> Result<(), StorageError> {
         self.lock_summary().retain(|index| index < log_id.index);
-        let previous = match log_id.index.checked_sub(1) {
+        let new_last_id = match log_id.index.checked_sub(1) {
             Some(index) => self.try_get_log_entries(index..=index).await?.first().map(|entry| *entry.get_log_id()),
             None => None,
         };
         {
             let mut summary = self.lock_summary();
-            summary.last = previous.or(summary.purged);
+            summary.last = new_last_id.or(summary.purged);
         }
         let from_index = log_id.index;
-        self.queue.call(move |disk| disk.truncate(from_index)).await.map_err(|e| StorageIOError::write_logs(&e))?;
+        self.queue
+            .call(move |log_file| log_file.truncate(from_index))
+            .await
+            .map_err(|e| StorageIOError::write_logs(&e))?;
         Ok(())
     }
 
@@ -458,11 +468,11 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
         }
         let mut snapshot_end = self.snapshot_end.clone();
         let halt = self.queue.halt.clone();
-        let job = move |disk: &mut LogFile| {
-            // Ignore the error here: the halt keeps it, and every later write fails with it.
+        let job = move |log_file: &mut LogFile| {
+            // The error can be ignored here: `HaltSignal` stores it, and every later write fails with it.
             let _ = run_unless_halted(&halt, || {
                 wait_for_snapshot(&mut snapshot_end, &halt, log_id)?;
-                disk.purge(log_id)
+                log_file.purge(log_id)
             });
         };
         self.queue.send(job).map_err(|error| StorageIOError::write_logs(&error).into())

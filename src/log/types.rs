@@ -34,14 +34,14 @@ pub(super) type StoredMembership = openraft::StoredMembership<u64, RaftNode>;
 pub(super) type SnapshotMeta = openraft::SnapshotMeta<u64, RaftNode>;
 pub(super) type Snapshot = openraft::Snapshot<TypeConfig>;
 
-/// The answer to each command of an entry; empty for entries of Raft itself.
+/// Whether each command of a log entry was accepted or refused. Empty for Raft's own entries.
 pub type CommandResults = Vec<Result<(), Refusal>>;
 
 /// A member, as Raft's membership entries contain it.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct RaftNode {
     pub name: NodeId,
-    /// One per network; the first is link 0.
+    /// The node's IP addresses, one per network. The index of an address is the number of its link.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
 }
@@ -64,7 +64,8 @@ pub(super) fn short_digest(parts: &[&[u8]]) -> [u8; 8] {
 /// The content of a client write: an encoded entry.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LogProposal {
-    /// Apply the entry only if it was appended in this term. For commands that a leader derives from its own counts.
+    /// If set, the entry's commands are refused unless it was appended in this Raft term. Used for commands that depend
+    /// on the leader's own timers or plans.
     pub only_term: Option<u64>,
     pub entry: SerdeBytes,
     #[serde(skip)]

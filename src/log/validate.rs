@@ -7,7 +7,8 @@ use crate::types::{LogId, TypeConfig, Vote};
 use openraft::RaftLogId as _;
 use openraft::raft::AppendEntriesRequest;
 
-/// No log reaches this term or index, and adding to a smaller one cannot overflow.
+/// The upper limit for terms and log indexes in a request. No real log reaches it, and adding to a smaller number
+/// cannot overflow.
 const MAX_COUNTER: u64 = 1 << 62;
 
 /// Why no correct member can have sent a request.
@@ -23,7 +24,8 @@ pub enum ImplausibleRequest {
     Forked { term: u64, index: u64 },
 }
 
-/// What this node knows for certain. Older values only make the checks less strict.
+/// Checks requests against this node's vote and committed log. If these values are outdated, the checks only become
+/// less strict.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RequestValidator {
     pub(super) own_id: u64,
@@ -41,17 +43,17 @@ impl RequestValidator {
 
     pub(super) fn check_append(&self, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), ImplausibleRequest> {
         self.check_leader(&request.vote)?;
-        let mut previous = request.prev_log_id;
-        for id in [previous, request.leader_commit].into_iter().flatten() {
+        let mut previous_id = request.prev_log_id;
+        for id in [previous_id, request.leader_commit].into_iter().flatten() {
             self.check_entry(&request.vote, id)?;
         }
         for entry in &request.entries {
             let id = *entry.get_log_id();
-            if id.index != previous.map_or(0, |previous| previous.index + 1) || Some(id) < previous {
+            if id.index != previous_id.map_or(0, |previous_id| previous_id.index + 1) || Some(id) < previous_id {
                 return Err(ImplausibleRequest::OutOfSequence);
             }
             self.check_entry(&request.vote, id)?;
-            previous = Some(id);
+            previous_id = Some(id);
         }
         Ok(())
     }
@@ -74,7 +76,8 @@ impl RequestValidator {
         check_single_leader(&self.vote, vote)
     }
 
-    /// Checks an entry of the log of the leader that has `vote`.
+    /// Checks a log id in a request from the leader with this `vote`. Fails if it is impossible, or contradicts this
+    /// node's committed log.
     fn check_entry(&self, vote: &Vote, id: LogId) -> Result<(), ImplausibleRequest> {
         let term = id.leader_id.term;
         let index = id.index;
@@ -86,7 +89,8 @@ impl RequestValidator {
             return Ok(());
         }
         let Some(committed) = self.committed else { return Ok(()) };
-        // Any other leader has the committed entry. Within one log, the order of ids is that of their indexes.
+        // A current leader has this node's last committed entry in its log. Within one log, ids are ordered like their
+        // indexes, so a different order proves a fork.
         if id.cmp(&committed) == index.cmp(&committed.index) {
             Ok(())
         } else {
