@@ -14,25 +14,26 @@ use hafen_model::{BootId, Incarnation, NodeId};
 use ring::hmac;
 use serde::{Deserialize, Serialize};
 
-/// Fits into an Ethernet frame together with the headers of IPv6 and a tunnel. A larger datagram would be fragmented,
-/// and one lost fragment would lose the whole heartbeat.
+/// The maximum size of a heartbeat datagram. It fits into an Ethernet frame together with the headers of IPv6 and a
+/// tunnel. A larger datagram would be fragmented, and one lost fragment would lose the whole heartbeat.
 pub const MAX_DATAGRAM_BYTES: usize = 1400;
 
-/// The previous release can read only this version.
+/// The datagram version that has no log progress. The previous release can read only this version.
 const VERSION_WITHOUT_PROGRESS: u8 = 2;
 const VERSION_WITH_PROGRESS: u8 = 3;
 const MAC_BYTES: usize = 32;
 
-/// One heartbeat: "this incarnation of this node is alive, and has heard these other nodes".
+/// One heartbeat. It says that the sender's daemon is alive, and from which other nodes the sender receives heartbeats.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Heartbeat {
     pub from: NodeId,
     pub incarnation: Incarnation,
-    /// Counts the beats of an incarnation from 1. A beat has the same number on all links.
+    /// The sequence number, counted from 1 at each start of the daemon. A heartbeat has the same number on all links.
     pub seq: u64,
-    /// The number of the link that carries this copy of the beat.
+    /// The number of the network link over which this datagram is sent.
     pub link: u8,
-    /// None: the sender does not follow the log yet, or some member of the cluster cannot read this field.
+    /// How well the sender keeps up with the log. None if it does not follow the log yet, or if some node cannot read
+    /// this field.
     pub log_progress: Option<ReportedLogProgress>,
     pub heard: Vec<HeardEntry>,
 }
@@ -55,20 +56,20 @@ pub struct ReportedLogProgress {
     pub wall_ms: u64,
 }
 
-/// What the sender of a heartbeat has heard from another node.
+/// The part of a heartbeat in which the sender reports the last heartbeat that it received from another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct HeardEntry {
     pub node: NodeId,
-    /// `None`: the sender has not heard this node since the sender started.
+    /// The boot and daemon start from which the sender received heartbeats. `None` if it has received none from `node`.
     pub incarnation: Option<Incarnation>,
-    /// The highest [`Heartbeat::seq`] heard of that incarnation. For the node itself this number is a nonce: a sender
-    /// that echoes `seq` was alive after the node had sent it.
+    /// The highest [`Heartbeat::seq`] that the sender has received from `node`. This echo proves to `node` that the
+    /// sender was alive after that heartbeat was sent.
     pub seq: u64,
-    /// How long ago the sender heard it, by the sender's clock. Without an incarnation: how long the sender has
-    /// listened for it.
+    /// How long ago the sender received the last heartbeat from `node`. If it has received none: how long it has been
+    /// listening.
     pub age_ms: u32,
-    /// Only from a leader: the highest [`Heartbeat::seq`] of that incarnation that a majority has confirmed to have
-    /// heard.
+    /// The highest [`Heartbeat::seq`] of `node` that the leader acknowledges with the backing of a majority. It renews
+    /// the node's watchdog lease. Only a leader sets it.
     pub acknowledged: Option<u64>,
 }
 
@@ -123,12 +124,14 @@ struct WireIncarnation {
     counter: u64,
 }
 
-/// A kernel's boot id is a UUID, which takes a third of the space in binary form. Other boot ids can be any text.
+/// A boot id as it is sent in a heartbeat. A kernel's boot id is a UUID, which is sent in binary form to save space.
+/// Any other boot id is sent as a string.
 #[derive(Clone, Serialize, Deserialize)]
 enum WireBoot {
     Uuid(u128),
     Text(String),
-    /// With the number of the machine. Only members of feature level 3 have numbers.
+    /// A UUID, plus the number that distinguishes machines which joined under the same node name. Used from feature
+    /// level 3 on.
     Numbered(u128, u64),
 }
 
@@ -137,8 +140,8 @@ impl HeartbeatCodec {
         Self { cluster_id: cluster_id.to_owned(), key: hmac::Key::new(hmac::HMAC_SHA256, key) }
     }
 
-    /// Encodes and signs a beat. Cuts the list `heard` when the datagram is full, and returns how many of its entries
-    /// are included.
+    /// Encodes and signs a heartbeat. Truncates the list `heard` when the datagram is full. Returns the datagram and
+    /// the number of list entries in it.
     pub fn encode(&self, beat: &Heartbeat) -> (Vec<u8>, usize) {
         let header = WireHeader {
             cluster_id: self.cluster_id.clone(),
@@ -154,16 +157,16 @@ impl HeartbeatCodec {
             append(&mut bytes, log_progress);
         }
         let mut entries_written = 0;
-        for heard in &beat.heard {
+        for heard_entry in &beat.heard {
             let previous_len = bytes.len();
-            let wire = WireHeard {
-                node: heard.node.clone(),
-                incarnation: heard.incarnation.as_ref().map(to_wire),
-                seq: heard.seq,
-                age_ms: heard.age_ms,
-                acknowledged: heard.acknowledged,
+            let wire_entry = WireHeard {
+                node: heard_entry.node.clone(),
+                incarnation: heard_entry.incarnation.as_ref().map(to_wire),
+                seq: heard_entry.seq,
+                age_ms: heard_entry.age_ms,
+                acknowledged: heard_entry.acknowledged,
             };
-            append(&mut bytes, &wire);
+            append(&mut bytes, &wire_entry);
             if bytes.len() + MAC_BYTES > MAX_DATAGRAM_BYTES {
                 bytes.truncate(previous_len);
                 break;
@@ -189,14 +192,14 @@ impl HeartbeatCodec {
 
     /// Verifies and decodes a datagram. Accepts any bytes as input.
     pub fn decode(&self, datagram: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
-        let (signed, mac) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
-        let (version, payload) = signed.split_first().ok_or(HeartbeatRefusal::TooShort)?;
+        let (signed_bytes, mac) = datagram.split_last_chunk::<MAC_BYTES>().ok_or(HeartbeatRefusal::TooShort)?;
+        let (version, payload) = signed_bytes.split_first().ok_or(HeartbeatRefusal::TooShort)?;
         let has_progress = match *version {
             VERSION_WITHOUT_PROGRESS => false,
             VERSION_WITH_PROGRESS => true,
             _ => return Err(HeartbeatRefusal::UnknownVersion),
         };
-        hmac::verify(&self.key, signed, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
+        hmac::verify(&self.key, signed_bytes, mac).map_err(|_| HeartbeatRefusal::BadSignature)?;
         let mut rest = payload;
         let header: WireHeader = take(&mut rest)?;
         if header.cluster_id != self.cluster_id {
@@ -231,12 +234,12 @@ fn append(bytes: &mut Vec<u8>, value: &impl Serialize) {
 }
 
 fn to_wire(incarnation: &Incarnation) -> WireIncarnation {
-    let (text, machine) = incarnation.boot.split_machine_number();
+    let (text, machine_number) = incarnation.boot.split_machine_number();
     let uuid = u128::from_str_radix(&text.replace('-', ""), 16).ok().filter(|uuid| uuid_text(*uuid) == text);
     let boot = match uuid {
         Some(uuid) if incarnation.boot.as_str() == text => WireBoot::Uuid(uuid),
-        Some(uuid) if BootId::new(text).with_machine_number(machine) == incarnation.boot => {
-            WireBoot::Numbered(uuid, machine)
+        Some(uuid) if BootId::new(text).with_machine_number(machine_number) == incarnation.boot => {
+            WireBoot::Numbered(uuid, machine_number)
         }
         Some(_) | None => WireBoot::Text(incarnation.boot.as_str().to_owned()),
     };
@@ -247,7 +250,7 @@ fn from_wire(incarnation: WireIncarnation) -> Incarnation {
     let boot = match incarnation.boot {
         WireBoot::Uuid(uuid) => BootId::new(uuid_text(uuid)),
         WireBoot::Text(text) => BootId::new(text),
-        WireBoot::Numbered(uuid, machine) => BootId::new(uuid_text(uuid)).with_machine_number(machine),
+        WireBoot::Numbered(uuid, machine_number) => BootId::new(uuid_text(uuid)).with_machine_number(machine_number),
     };
     Incarnation { boot, counter: incarnation.counter }
 }

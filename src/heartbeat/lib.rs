@@ -1,7 +1,7 @@
-//! Heartbeats without a network: their format, and the table of which node was heard when.
+//! Heartbeats without a network: their format, and the table of when each node's heartbeats last arrived.
 //!
-//! Input → output: datagrams and their arrival times → [`contacts::Contacts`]. The daemon and the simulator both use
-//! this code.
+//! The crate turns datagrams and their arrival times into [`contacts::HeartbeatContacts`]. The daemon and the simulator
+//! both use it.
 //!
 //! Deliberately absent: sockets and clocks (`net` has them), and decisions about suspicion.
 

@@ -1,4 +1,5 @@
-//! When each peer was last heard: by this node, and by the other nodes according to their reports.
+//! Records when each peer's heartbeats (beats) last arrived: at this node, and at the other nodes according to their
+//! reports.
 //!
 //! Input: verified beats and their arrival times. Output: [`HeartbeatContacts`], a snapshot that decisions are based
 //! on, and the list that this node sends to the others ([`HeartbeatTable::heard_entries`]). The module has no clock:
@@ -21,31 +22,33 @@ use std::time::Duration;
 #[cfg(test)]
 mod tests;
 
-/// A link is down after this many missed beats in a row, plus [`SCHEDULING_SLACK`].
+/// A link is down after this many missed beats in a row, plus [`SCHEDULING_TOLERANCE`].
 const MAX_MISSED_BEATS: u32 = 3;
 /// Tolerance for scheduling delays on busy machines, on both sides.
-const SCHEDULING_SLACK: Duration = Duration::from_millis(50);
-/// How many boots are kept per node name: the current one, the previous one, and a few for clones and replays.
+const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
+/// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
+/// replayed heartbeats.
 const MAX_BOOTS_PER_PEER: usize = 4;
-/// For how many of the last beats the sending time is kept. An acknowledgement of an older beat could not extend the
-/// lease anyway.
+/// For how many of the most recent heartbeats the sending time is stored. An acknowledgement of an older heartbeat
+/// could not extend the watchdog lease anyway.
 const MAX_SEND_TIMES: usize = 256;
 
-/// What this node knows about the others at the moment `as_of`.
+/// A snapshot of the heartbeats that this node has received from the others, taken at the time `as_of`.
 #[derive(Debug, Clone)]
 pub struct HeartbeatContacts {
     pub local_node: NodeId,
     pub incarnation: Incarnation,
-    /// The boot clock at the moment when all received beats had been processed. Compare times with this value, not with
+    /// The time since boot at which all received heartbeats had been processed. Compare times with this value, not with
     /// a later clock reading.
     pub as_of: Duration,
-    /// When this node last ended a stall, or began to listen. Silence before this moment does not count.
+    /// When this node began to listen, or last resumed after it was suspended. Missing heartbeats before this moment do
+    /// not count.
     pub listening_since: Duration,
-    /// The sequence number of the last beat sent.
+    /// The sequence number of the last heartbeat that this node sent.
     pub last_sent_seq: u64,
     pub interval: Duration,
     pub peers: BTreeMap<NodeId, HeartbeatContact>,
-    /// The sending time of this daemon's newest beat that a leader has acknowledged.
+    /// When this node's watchdog lease began: the sending time of its newest heartbeat that a leader has acknowledged.
     pub lease_start: Option<Duration>,
     /// How many datagrams were ignored, by reason.
     pub refused_counts: BTreeMap<HeartbeatRefusal, u64>,
@@ -56,25 +59,26 @@ pub struct HeartbeatContacts {
 pub struct HeartbeatContact {
     /// When this node began to listen for the peer.
     pub listening_since: Duration,
-    /// The boots of the peer, the last heard first; at most four.
+    /// The boots of the peer from which heartbeats have arrived, the most recent first. There are at most four.
     pub boots: Vec<BootContact>,
-    /// Indexed by the number of the link.
+    /// The state of each network link to the peer, indexed by the number of the link.
     pub links: Vec<LinkContact>,
     /// The peer's last report about each other node, including this one.
     pub reports: BTreeMap<NodeId, PeerHeartbeatReport>,
 }
 
-/// One boot of a peer.
+/// The heartbeats that this node has received from one boot of a peer.
 #[derive(Debug, Clone)]
 pub struct BootContact {
     pub incarnation: Incarnation,
     pub first_heard: Duration,
     pub last_heard: Duration,
-    /// The highest sequence number heard of this incarnation.
+    /// The highest sequence number received from this start of the peer's daemon.
     pub seq: u64,
-    /// The highest sequence number of *this daemon* that the boot echoed. The boot was alive after that beat was sent.
+    /// The highest sequence number of *this node's* heartbeats that the peer has echoed. It proves that the peer was
+    /// alive after that heartbeat was sent.
     pub echoed_seq: Option<u64>,
-    /// The log progress that its newest beat reported, and when that beat arrived.
+    /// The log progress in the peer's newest heartbeat, and when that heartbeat arrived.
     pub log_progress: Option<(ReportedLogProgress, Duration)>,
     seq_by_link: BTreeMap<u8, u64>,
 }
@@ -88,7 +92,7 @@ pub enum LinkState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LinkContact {
-    /// `None`: nothing was ever heard over this link.
+    /// When the last heartbeat arrived over this link. `None` if none ever has.
     pub last_heard: Option<Duration>,
     pub state: LinkState,
 }
@@ -96,16 +100,17 @@ pub struct LinkContact {
 /// What a peer reports about another node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerHeartbeatReport {
-    /// The incarnation that the peer heard; `None` if it has heard nothing since it began to listen.
+    /// The boot and daemon start from which the peer received heartbeats. `None` if it has received none from the node.
     pub incarnation: Option<Incarnation>,
-    /// When the peer heard it, on *this* node's clock. Later than the true time by the delay of the report in the
-    /// network, and never earlier.
+    /// When the peer last received a heartbeat from the node, on *this* node's clock. The value is too late by the
+    /// network delay of the report, and never too early.
     pub heard_at: Duration,
     pub reported_at: Duration,
 }
 
 impl HeartbeatContact {
-    /// The boot that represents the peer: proven boots come before unproven ones, then the last heard wins.
+    /// The peer's current boot: the one that echoed this node's newest heartbeat. Among equals, it is the one whose
+    /// heartbeat arrived last.
     pub fn current_boot(&self) -> Option<&BootContact> {
         self.boots.iter().max_by_key(|boot| (boot.echoed_seq, boot.last_heard))
     }
@@ -116,19 +121,20 @@ impl HeartbeatContact {
 }
 
 impl HeartbeatContacts {
-    /// The silence from `last_heard` until this table was read. It counts only from when this node began to listen.
+    /// The time from `last_heard` until `as_of`. Time before this node began to listen does not count.
     pub fn silence_since(&self, last_heard: Duration) -> Duration {
         self.as_of.saturating_sub(last_heard.max(self.listening_since))
     }
 
-    /// How long this node has heard nothing from a boot of a peer. `None`: this node does not listen for that peer.
+    /// How long no heartbeat has arrived from this boot of a peer. `None` if this node does not listen for the peer.
     pub fn silent_for(&self, node: &NodeId, boot: &BootId) -> Option<Duration> {
         let contact = self.peers.get(node)?;
         let last_heard = contact.boot(boot).map_or(contact.listening_since, |boot| boot.last_heard);
         Some(self.silence_since(last_heard))
     }
 
-    /// The newest beat of every peer that was heard. A leader collects confirmations for these beats.
+    /// The incarnation and sequence number of the newest heartbeat from each peer. A leader acknowledges these
+    /// heartbeats once a majority has confirmed its leadership.
     pub fn newest_beats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
         let mut beats = BTreeMap::new();
         for (name, contact) in &self.peers {
@@ -139,14 +145,14 @@ impl HeartbeatContacts {
         beats
     }
 
-    /// The current boot of this node, and of every peer that was heard.
+    /// The current boot of this node, and of every peer from which a heartbeat has arrived.
     pub fn current_boots(&self) -> BTreeMap<NodeId, BootId> {
         let peers = self.newest_beats().into_iter().map(|(node, (incarnation, _))| (node, incarnation.boot));
         peers.chain([(self.local_node.clone(), self.incarnation.boot.clone())]).collect()
     }
 
-    /// Whether a boot of a peer echoed the number `seq` of this daemon, or a later one. If so, it was alive after that
-    /// beat was sent. To get a number for this check, call `net::HeartbeatService::nonce`.
+    /// Whether a boot of a peer has echoed this node's heartbeat number `seq`, or a later one. If so, the peer was
+    /// alive after that heartbeat was sent. To get a number for this check, call `net::HeartbeatService::nonce`.
     pub fn has_echoed(&self, node: &NodeId, boot: &BootId, seq: u64) -> bool {
         let echoed_seq = self.peers.get(node).and_then(|contact| contact.boot(boot)).and_then(|boot| boot.echoed_seq);
         echoed_seq.is_some_and(|echoed_seq| echoed_seq >= seq)
@@ -154,11 +160,12 @@ impl HeartbeatContacts {
 
     /// How long a link may be silent before it counts as down.
     fn link_timeout(&self) -> Duration {
-        self.interval * MAX_MISSED_BEATS + SCHEDULING_SLACK
+        self.interval * MAX_MISSED_BEATS + SCHEDULING_TOLERANCE
     }
 }
 
-/// This daemon's own [`ReportedLogProgress`], with times of its boot clock.
+/// How well this node keeps up with the log. It is the local form of [`ReportedLogProgress`], with times since boot in
+/// place of durations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LocalLogProgress {
     pub applied_index: u64,
@@ -168,7 +175,7 @@ pub struct LocalLogProgress {
 }
 
 impl LocalLogProgress {
-    /// What a beat that is sent at `now` reports.
+    /// Converts the progress into the report for a heartbeat that is sent at `now`.
     pub fn to_report(self, now: Duration, wall_ms: u64) -> ReportedLogProgress {
         ReportedLogProgress {
             applied: self.applied_index,
@@ -183,10 +190,10 @@ impl LocalLogProgress {
 }
 
 impl ReportedLogProgress {
-    /// What the sender would report if nothing had changed during this time.
+    /// Extrapolates the report by `elapsed`, assuming that nothing has changed at the sender.
     pub fn after(mut self, elapsed: Duration) -> Self {
         let elapsed_ms = saturating_ms(elapsed);
-        // 0 means that the sender does not have the problem.
+        // A duration of 0 means that the sender has a leader, or that its proposals get through. It must stay 0.
         if self.leaderless_ms > 0 {
             self.leaderless_ms = self.leaderless_ms.saturating_add(elapsed_ms);
         }
@@ -206,17 +213,19 @@ fn saturating_ms(duration: Duration) -> u32 {
 #[derive(Debug, Clone)]
 pub struct HeartbeatTable {
     contacts: HeartbeatContacts,
-    stall_after: Duration,
+    /// A gap of this length between two wake-ups means that this node was suspended.
+    stall_threshold: Duration,
     was_stalled: bool,
-    /// The position at which the next list of [`HeartbeatTable::heard_entries`] begins. If the list does not fit into
-    /// one beat, this lets every entry have its turn.
+    /// The position at which the next list from [`HeartbeatTable::heard_entries`] begins. If the list does not fit into
+    /// one heartbeat, rotating it makes sure that every entry is sent eventually.
     rotation_offset: usize,
     change_count: u64,
-    /// The numbers and sending times of the newest beats.
+    /// The sequence numbers and sending times of the newest heartbeats.
     sent_at: VecDeque<(u64, Duration)>,
-    /// Only on the leader: which beat of each node to acknowledge.
+    /// The heartbeat of each node that this node acknowledges. Only a leader has entries here.
     acks: BTreeMap<NodeId, (Incarnation, u64)>,
-    /// The log progress that the next beats report about this node. None: they report none, as in the previous release.
+    /// The log progress that this node's next heartbeats report. With None they use the format of the previous release,
+    /// which has no such field.
     log_progress: Option<LocalLogProgress>,
 }
 
@@ -225,7 +234,7 @@ impl HeartbeatTable {
         local_node: NodeId,
         incarnation: Incarnation,
         interval: Duration,
-        stall_after: Duration,
+        stall_threshold: Duration,
         now: Duration,
     ) -> Self {
         let contacts = HeartbeatContacts {
@@ -241,7 +250,7 @@ impl HeartbeatTable {
         };
         Self {
             contacts,
-            stall_after,
+            stall_threshold,
             was_stalled: false,
             rotation_offset: 0,
             change_count: 0,
@@ -255,8 +264,8 @@ impl HeartbeatTable {
         &self.contacts
     }
 
-    /// Counts the changes that a decision may have to react to immediately: a boot or incarnation heard for the first
-    /// time, a first echo, a link up or down, the end of a stall.
+    /// A counter that rises with each change that may need an immediate reaction. These are a new boot or daemon start
+    /// of a peer, a peer's first echo, a link going up or down, and this node resuming after it was suspended.
     pub fn change_count(&self) -> u64 {
         self.change_count
     }
@@ -275,16 +284,16 @@ impl HeartbeatTable {
         }
     }
 
-    pub fn set_timing(&mut self, interval: Duration, stall_after: Duration) {
+    pub fn set_timing(&mut self, interval: Duration, stall_threshold: Duration) {
         self.contacts.interval = interval;
-        self.stall_after = stall_after;
+        self.stall_threshold = stall_threshold;
     }
 
     /// Call this when the thread wakes up, before it reads any input. Detects that this node was suspended.
     pub fn begin_receive(&mut self, now: Duration) {
         // The thread wakes up at least once per interval, so a gap below two intervals is not a stall.
-        let stall_after = self.stall_after.max(self.contacts.interval * 2);
-        self.was_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_after;
+        let stall_threshold = self.stall_threshold.max(self.contacts.interval * 2);
+        self.was_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
     }
 
     /// Processes a verified beat that arrived at `now`. Call it between [`Self::begin_receive`] and
@@ -295,32 +304,37 @@ impl HeartbeatTable {
             return Err(HeartbeatRefusal::OwnName);
         }
         let mut peer_reports = Vec::new();
-        for heard in &beat.heard {
-            // Keep the peer's report about this node too: a peer that hears nobody has not heard this node either.
-            if heard.node != beat.from && (heard.node == *local_node || peers.contains_key(&heard.node)) {
-                peer_reports.push(heard);
+        for heard_entry in &beat.heard {
+            // Store what the peer reports about known nodes. That includes this node, because it matters whether the
+            // peer receives this node's heartbeats.
+            if heard_entry.node != beat.from
+                && (heard_entry.node == *local_node || peers.contains_key(&heard_entry.node))
+            {
+                peer_reports.push(heard_entry);
             }
         }
         let contact = peers.get_mut(&beat.from).ok_or(HeartbeatRefusal::UnknownSender)?;
         let freshness = contact.record_beat(beat, now)?;
         let boot = &mut contact.boots[0];
-        let was_proven = boot.echoed_seq.is_some();
-        // Ignore a number that was never sent: it would prove that the peer is alive in the future.
-        if let Some(echo) = beat.heard.iter().find(|heard| heard.node == *local_node)
+        let had_echoed = boot.echoed_seq.is_some();
+        // Ignore an echo of a sequence number that this node has not sent yet. It would make the peer look alive at a
+        // future time.
+        if let Some(echo) = beat.heard.iter().find(|heard_entry| heard_entry.node == *local_node)
             && echo.incarnation.as_ref() == Some(incarnation)
             && echo.seq <= *last_sent_seq
         {
             boot.echoed_seq = boot.echoed_seq.max(Some(echo.seq));
-            // The lease starts when the acknowledged beat was sent, however long the acknowledgement took to arrive.
+            // The watchdog lease starts when the acknowledged heartbeat was sent, however long the acknowledgement took
+            // to arrive.
             if let Some(acknowledged) = echo.acknowledged
                 && let Some((_, sent_at)) = self.sent_at.iter().find(|(seq, _)| *seq == acknowledged)
             {
-                let start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
-                *lease_start = Option::max(*lease_start, Some(start));
+                let new_lease_start = if planted(Planted::LeaseFromReceipt) { now } else { *sent_at };
+                *lease_start = Option::max(*lease_start, Some(new_lease_start));
             }
         }
-        let is_first_proof = !was_proven && boot.echoed_seq.is_some();
-        if freshness == BeatFreshness::NewIncarnation || is_first_proof {
+        let is_first_echo = !had_echoed && boot.echoed_seq.is_some();
+        if freshness == BeatFreshness::NewIncarnation || is_first_echo {
             self.change_count += 1;
         }
         let is_current_boot = contact.current_boot().is_some_and(|current| current.incarnation == beat.incarnation);
@@ -349,7 +363,7 @@ impl HeartbeatTable {
             for link in &mut contact.links {
                 let silence = now.saturating_sub(link.last_heard.unwrap_or_default().max(listening_start));
                 let state = if silence > link_timeout { LinkState::Down } else { LinkState::Up };
-                // A link that was down stays down until something is heard over it, even if this node was suspended.
+                // A link that was down stays down until a heartbeat arrives over it, even if this node was suspended.
                 let is_revived =
                     link.last_heard.is_some_and(|last_heard| now.saturating_sub(last_heard) <= link_timeout);
                 if link.state != state && (state == LinkState::Down || is_revived) {
@@ -360,7 +374,7 @@ impl HeartbeatTable {
         }
     }
 
-    /// Returns the number of the next beat. A peer that echoes it was alive after this call.
+    /// Returns the sequence number for the next heartbeat. A peer that echoes this number was alive after this call.
     pub fn next_seq(&mut self, now: Duration) -> u64 {
         self.contacts.last_sent_seq += 1;
         if self.sent_at.len() >= MAX_SEND_TIMES {
@@ -370,12 +384,13 @@ impl HeartbeatTable {
         self.contacts.last_sent_seq
     }
 
-    /// Sets the beats that this node acknowledges, from its next beat on.
+    /// Sets which heartbeat of each peer this node acknowledges in the heartbeats that it sends from now on.
     pub fn acknowledge(&mut self, acks: BTreeMap<NodeId, (Incarnation, u64)>) {
         self.acks = acks;
     }
 
-    /// Sets the log progress that this node reports, from its next beat on. None: some member cannot read it.
+    /// Sets the log progress that this node's heartbeats report from now on. Pass None while some node runs a version
+    /// that cannot read it.
     pub fn set_log_progress(&mut self, progress: Option<LocalLogProgress>) {
         self.log_progress = progress;
     }
@@ -385,16 +400,17 @@ impl HeartbeatTable {
         Some(self.log_progress?.to_report(now, wall_ms))
     }
 
-    /// The list for the next beat: silent peers first, because those matter most, then the others in turn.
+    /// What the next heartbeat reports about each peer. Silent peers come first, because they matter most. The order
+    /// rotates, so that all peers are reported even if the list is truncated.
     pub fn heard_entries(&self) -> Vec<HeardEntry> {
         let contacts = &self.contacts;
         let all_entries = contacts.peers.iter().map(|(node, contact)| self.heard_entry(node, contact));
         let silent_after_ms = (contacts.interval * 2).as_millis();
         let (mut entries, mut recently_heard): (Vec<HeardEntry>, Vec<HeardEntry>) =
             all_entries.partition(|heard| u128::from(heard.age_ms) > silent_after_ms);
-        for part in [&mut entries, &mut recently_heard] {
-            let offset = self.rotation_offset.checked_rem(part.len()).unwrap_or(0);
-            part.rotate_left(offset);
+        for entry_group in [&mut entries, &mut recently_heard] {
+            let offset = self.rotation_offset.checked_rem(entry_group.len()).unwrap_or(0);
+            entry_group.rotate_left(offset);
         }
         entries.append(&mut recently_heard);
         entries
@@ -414,7 +430,8 @@ impl HeartbeatTable {
         HeardEntry { node, incarnation: Some(boot.incarnation.clone()), seq: boot.seq, age_ms, acknowledged }
     }
 
-    /// Records how many entries of [`Self::heard_entries`] the last beat contained. The next list begins after them.
+    /// Records how many entries of [`Self::heard_entries`] fitted into the last heartbeat. The next list begins after
+    /// them.
     pub fn advance_rotation(&mut self, entries_written: usize) {
         self.rotation_offset = if entries_written < self.contacts.peers.len() {
             self.rotation_offset.wrapping_add(entries_written)
@@ -428,12 +445,12 @@ impl HeartbeatTable {
 enum BeatFreshness {
     NewIncarnation,
     Newer,
-    /// A later beat arrived first, over another link.
+    /// A later heartbeat has already arrived over another link.
     Overtaken,
 }
 
 impl HeartbeatContact {
-    /// Records the beat and moves its boot to the front.
+    /// Records a heartbeat of this peer, and moves the sender's boot to the front of `boots`.
     fn record_beat(&mut self, beat: &Heartbeat, now: Duration) -> Result<BeatFreshness, HeartbeatRefusal> {
         let index = self.boots.iter().position(|boot| boot.incarnation.boot == beat.incarnation.boot);
         let known_boot = index.map(|index| &self.boots[index]);
@@ -446,8 +463,8 @@ impl HeartbeatContact {
             Some(boot) if boot.seq_by_link.get(&beat.link).is_some_and(|seq| beat.seq <= *seq) => {
                 return Err(HeartbeatRefusal::Replayed);
             }
-            // The last number is kept only for known links. Over an unknown link, accept only the newest beat, so that
-            // no beat counts twice.
+            // The last sequence number is tracked only for known links. Over an unknown link, accept only a heartbeat
+            // that is newer than all others, so that no heartbeat counts twice.
             Some(boot) if beat.seq <= boot.seq && usize::from(beat.link) >= self.links.len() => {
                 return Err(HeartbeatRefusal::Replayed);
             }
@@ -455,7 +472,7 @@ impl HeartbeatContact {
             Some(_) => BeatFreshness::Newer,
         };
         let mut boot = match index.map(|index| self.boots.remove(index)) {
-            Some(known) if freshness != BeatFreshness::NewIncarnation => known,
+            Some(known_contact) if freshness != BeatFreshness::NewIncarnation => known_contact,
             Some(_) | None => BootContact {
                 incarnation: beat.incarnation.clone(),
                 first_heard: now,
@@ -470,16 +487,16 @@ impl HeartbeatContact {
             boot.log_progress = beat.log_progress.map(|progress| (progress, now));
         }
         boot.seq = boot.seq.max(beat.seq);
-        // The links are read one after the other, so a beat that is read later may have arrived earlier.
+        // The links are read one after the other, so a heartbeat that is read later may have arrived earlier.
         boot.last_heard = boot.last_heard.max(now);
         if let Some(link) = self.links.get_mut(usize::from(beat.link)) {
             boot.seq_by_link.insert(beat.link, beat.seq);
             link.last_heard = link.last_heard.max(Some(now));
         }
         if self.boots.len() >= MAX_BOOTS_PER_PEER {
-            let least_trusted =
+            let boot_to_evict =
                 self.boots.iter().enumerate().min_by_key(|(_, boot)| (boot.echoed_seq, boot.last_heard));
-            if let Some(index) = least_trusted.map(|(index, _)| index) {
+            if let Some(index) = boot_to_evict.map(|(index, _)| index) {
                 self.boots.remove(index);
             }
         }
@@ -488,10 +505,11 @@ impl HeartbeatContact {
     }
 
     fn record_reports(&mut self, peer_reports: &[&HeardEntry], now: Duration) {
-        for heard in peer_reports {
-            let heard_at = now.saturating_sub(Duration::from_millis(u64::from(heard.age_ms)));
-            let report = PeerHeartbeatReport { incarnation: heard.incarnation.clone(), heard_at, reported_at: now };
-            self.reports.insert(heard.node.clone(), report);
+        for heard_entry in peer_reports {
+            let heard_at = now.saturating_sub(Duration::from_millis(u64::from(heard_entry.age_ms)));
+            let report =
+                PeerHeartbeatReport { incarnation: heard_entry.incarnation.clone(), heard_at, reported_at: now };
+            self.reports.insert(heard_entry.node.clone(), report);
         }
     }
 }
