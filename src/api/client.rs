@@ -1,7 +1,6 @@
 //! The client of the local socket, for the command line, git's hooks and the agents' tools.
 //!
-//! Every call has a time-out. The errors ([`ClientError`]) tell a call that may have had an effect from one that had
-//! none.
+//! Every call has a time-out. [`ClientError`] says whether a failed call may still have had an effect.
 
 use super::error::{ApiError, ErrorView};
 use crate::transport::socket;
@@ -11,9 +10,9 @@ use serde::de::DeserializeOwned;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Time-out for answers that the daemon has in memory.
+/// Time-out for read requests, which the daemon answers from memory.
 pub const READ_TIMEOUT: Duration = Duration::from_secs(10);
-/// Time-out for calls that need a commit or a plan of a large tree. An election can take some seconds.
+/// Time-out for requests that write to the Raft log or plan many manifests. It leaves time for a leader election.
 pub const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Debug, thiserror::Error)]
@@ -28,7 +27,7 @@ pub enum ClientError {
     TimedOut { after: Duration },
     #[error("the connection to the daemon broke")]
     Broken(#[source] reqwest::Error),
-    /// The daemon has another version.
+    /// The response cannot be parsed, probably because the daemon is another version of hafen.
     #[error("the daemon's answer cannot be read: {0}")]
     BadAnswer(String),
     #[error(transparent)]
@@ -50,7 +49,7 @@ impl Client {
 
     /// Creates a client for a socket path. git's hooks get this path from the daemon.
     pub fn at(socket: PathBuf) -> Result<Self, ClientError> {
-        // reqwest needs a provider of cryptography even for a plain socket. Installing it twice is harmless.
+        // reqwest needs a rustls crypto provider even for a Unix socket without TLS. Installing it twice is harmless.
         let _ = rustls::crypto::ring::default_provider().install_default();
         let http = reqwest::Client::builder()
             .unix_socket(socket.clone())
@@ -75,14 +74,14 @@ impl Client {
         read_json(response, WRITE_TIMEOUT).await
     }
 
-    /// Gets an answer as raw bytes.
+    /// Sends a GET request, and returns the response body as raw bytes.
     pub async fn bytes(&self, path: &str) -> Result<Vec<u8>, ClientError> {
         let response = self.send(self.http.get(build_url(path, &[])), WRITE_TIMEOUT).await?;
         let bytes = response.bytes().await.map_err(|error| self.classify_error(error, WRITE_TIMEOUT))?;
         Ok(bytes.to_vec())
     }
 
-    /// Opens an endless answer, which the caller reads piece by piece.
+    /// Sends a GET request for a streaming response. The caller reads the body chunk by chunk.
     pub async fn stream(&self, path: &str, query: &[(&str, String)]) -> Result<reqwest::Response, ClientError> {
         self.send_streaming(self.http.get(build_url(path, query)), READ_TIMEOUT).await
     }
@@ -96,7 +95,7 @@ impl Client {
         self.send(self.http.post(build_url(path, &[])).body(bytes), WRITE_TIMEOUT).await.map(drop)
     }
 
-    /// Names the user who called `sudo`, so that the log does not only say "root".
+    /// Adds a header with `$SUDO_USER`, so that the cluster's log records the real user instead of "root".
     fn with_sudo_user(&self, request: reqwest::RequestBuilder) -> reqwest::RequestBuilder {
         match std::env::var("SUDO_USER") {
             Ok(user) => request.header(socket::SUDO_USER_HEADER, user),
@@ -151,7 +150,7 @@ fn build_url(path: &str, query: &[(&str, String)]) -> String {
     url
 }
 
-/// Percent-encodes a text for paths and queries.
+/// Percent-encodes a string for use in the path or the query of a URL.
 pub fn escape(text: &str) -> String {
     let mut escaped = String::new();
     for byte in text.bytes() {

@@ -1,26 +1,30 @@
-//! Converts between this node's wall clock and the agreed time of the cluster. Pure.
+//! Converts between this node's wall clock and the agreed time. Pure.
+//!
+//! The agreed time is the clock that all nodes share: the leader writes it into the Raft log, in ms since 1970.
 
 use hafen_state::Command;
 use std::time::Duration;
 
-/// A leader advances the agreed time at least every 30 s, and that tick must also be committed.
+/// How far the time in the Raft log may lag behind. The leader writes the time at least every 30 s, and the remaining 5
+/// s are for committing that entry.
 const MAX_TICK_DELAY_MS: u64 = 35_000;
 
-/// Estimates the present agreed time. `agreed_ms` is the last agreed time that this node knows, which may be one tick
-/// old. The wall clock fills this gap if its value is plausible.
+/// Estimates the current agreed time (the clock in the Raft log). `agreed_ms` is the last committed value, which may be
+/// up to `MAX_TICK_DELAY_MS` old. Returns the wall clock if it is within that range, and otherwise `agreed_ms`.
 pub fn agreed_now(agreed_ms: u64, wall_ms: u64) -> u64 {
     let is_plausible = (agreed_ms..=agreed_ms.saturating_add(MAX_TICK_DELAY_MS)).contains(&wall_ms);
     // 0 means that no leader has set the agreed time yet.
     if is_plausible || agreed_ms == 0 { wall_ms } else { agreed_ms }
 }
 
-/// The agreed time when `elapsed` has passed after `agreed_ms`. It stays 0 until a leader sets the time.
+/// Adds `elapsed` to `agreed_ms`, a time from the Raft log. A value of 0 means that no leader has set the time yet, and
+/// stays 0.
 pub fn advance_agreed_time(agreed_ms: u64, elapsed: Duration) -> u64 {
     if agreed_ms == 0 { 0 } else { agreed_ms.saturating_add(elapsed.as_millis() as u64) }
 }
 
-/// Converts the end times of commands from the wall clock to agreed time. An override then lasts as long as requested,
-/// even if this node's clock is wrong. If the clocks are right, both times are equal.
+/// Converts the expiry times in `commands` from this node's wall clock to the agreed time (the clock in the Raft log).
+/// An override then lasts as long as requested, even if this node's clock is wrong.
 pub fn convert_to_agreed_time(mut commands: Vec<Command>, agreed_ms: u64, wall_ms: u64) -> Vec<Command> {
     let now_ms = agreed_now(agreed_ms, wall_ms);
     for command in &mut commands {

@@ -1,11 +1,10 @@
-//! Reads facts from sentences that released versions have stored.
+//! Extracts data from free-text messages that released versions have stored in the log.
 //!
-//! The stored form has no other field for these facts, so they cannot be typed. No other module of this crate may look
-//! into such a sentence.
+//! The storage format has no structured field for this data. No other module of this crate may parse these messages.
 
 use hafen_state::Alarm;
 
-/// The words of an alarm that can be the name of a node or a resource.
+/// Splits the text of an alarm into words, each of which may be the name of a node or a resource.
 ///
 /// An alarm stores only its text. So whoever rewords an alarm must keep the names in it as separate words.
 pub(crate) fn names_in_alarm(alarm: &Alarm) -> impl Iterator<Item = &str> {

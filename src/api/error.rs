@@ -16,7 +16,7 @@ pub enum ErrorCode {
     Forbidden,
     NoSuchObject,
     NoQuorum,
-    /// Refused because it could do harm.
+    /// The request was refused because it could do harm.
     Unsafe,
     /// The cluster refused the request: its state has changed, or does not allow this at present.
     Refused,
@@ -59,12 +59,12 @@ impl ApiError {
         Self::new(ErrorCode::Internal, error.to_string())
     }
 
-    /// A request that the cluster cannot carry out at present.
+    /// The error for a request that the cluster cannot carry out in its current state.
     pub fn refused(reason: impl ToString) -> Self {
         Self::new(ErrorCode::Refused, reason.to_string())
     }
 
-    /// A request that needs a target, before the first push.
+    /// The error for a request that needs manifests, while none have been pushed yet.
     pub fn no_manifests() -> Self {
         Self::new(ErrorCode::NoSuchObject, "no manifests were pushed yet")
     }
@@ -72,7 +72,7 @@ impl ApiError {
     pub fn new(code: ErrorCode, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), hints: Vec::new() }
     }
-    /// Adds a hint.
+    /// Appends a hint that tells the user what to do next.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         self.hints.push(hint.into());
         self

@@ -1,15 +1,16 @@
 //! The HTTP interface of the daemon, for operators, viewers and git's hooks.
 //!
-//! Answers: how a request gets in and who may send it ([`transport`]), which commands an operator's request becomes
-//! ([`operate`]), how the state is presented to people ([`report`]), and what requests and responses contain
-//! ([`types`]). It also has the client that the command line uses ([`client`]).
+//! [`transport`] receives requests and checks who may send them. [`operate`] turns an operator's request into commands
+//! for the log. [`report`] presents the cluster's state to people. [`types`] defines the requests and responses.
+//! [`client`] is the client that the command line uses.
 //!
 //! Imports go one way: `transport` uses `report` and `operate`, which do not use each other. All use `types`.
 //!
 //! Input → output: a [`Backend`] (the daemon) → an axum router, served on the local socket and on the cluster's port.
 //!
-//! Invariants: every answer has `apiVersion` and `kind`. An unknown outcome is answered as unknown, never as an error
-//! or a success. Every route that changes something needs an operator, on the socket and on the network.
+//! Invariants: every answer has `apiVersion` and `kind`. If the outcome of a request is unknown, the response says so,
+//! and reports neither failure nor success. Every route that changes something needs an operator, on the socket and on
+//! the network.
 //!
 //! Deliberately absent: decisions (`plan`), TLS and identity (`net`), the routes between nodes (the daemon adds them).
 
@@ -32,7 +33,7 @@ pub use transport::backend::Backend;
 pub use transport::routes::{execute_operation, router};
 pub use transport::webhook::Webhooks;
 
-// Released versions had these modules here.
+// Released versions exported these modules under these paths, so the paths must keep working.
 #[doc(hidden)]
 pub use report::planned;
 pub use transport::cache as present;

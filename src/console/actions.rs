@@ -33,24 +33,25 @@ pub async fn execute<B: ConsoleBackend>(
 ) -> PageResult {
     let request = ActionRequest::new(&console, &session, &form)?;
     let preview = request.preview_plan().await;
-    if !preview.as_ref().is_ok_and(|current| current.id == request.options.seen) {
+    if !preview.as_ref().is_ok_and(|preview| preview.id == request.options.seen) {
         return request.show_form(preview, PreviewReason::PlanChanged).await;
     }
-    let current = console.current_status().await?;
-    let undo_link = request.action.undo(&current, &request.options).map(|action| action.link());
+    let cached_status = console.current_status().await?;
+    let undo_link = request.action.undo(&cached_status, &request.options).map(|action| action.link());
     match request.commit().await {
         Ok(text) => console.redirect_with_flash(&session, FlashMessage { text, undo_link }),
         Err(error) => request.show_form(Err(error), PreviewReason::Requested).await,
     }
 }
 
-/// An action, as one request of a session describes it.
+/// An operator's action in the web console, parsed from the form of one HTTP request.
 struct ActionRequest<'a, B> {
     console: &'a WebConsole<B>,
     session: &'a SessionView,
     action: ConsoleAction,
     options: ActionOptions,
-    /// The boot of the node that is to be switched off, or is said to be off. The plan holds only for this one.
+    /// For fencing, or for confirming that a node is off: the node's current boot id. The previewed plan is valid only
+    /// for this boot.
     boot: Option<String>,
 }
 
@@ -82,7 +83,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let mut warnings = Vec::new();
         let plan = match &self.action {
             ConsoleAction::Operate(operation) => {
-                // The reason is still being typed, and has no effect on the plan.
+                // The operator may not have typed a reason yet. It does not affect the plan, so use a placeholder.
                 let request =
                     OperateRequest { reason: "tried".to_owned(), dry_run: true, ..self.operate_request(operation)? };
                 let view = api::execute_operation(backend, request, &operator).await?;
@@ -117,8 +118,8 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
             | Operation::AdoptDisk { .. } => vec![summary],
             Operation::Maintenance { .. } => vec!["Until it ends, nothing that fails there is recovered.".into()],
             Operation::Acknowledge { .. } => {
-                let current = self.console.current_status().await?;
-                let open_alarms = current.status.alarms.iter().filter(|alarm| alarm.over.is_none());
+                let cached_status = self.console.current_status().await?;
+                let open_alarms = cached_status.status.alarms.iter().filter(|alarm| alarm.over.is_none());
                 open_alarms.map(|alarm| alarm.text.clone()).collect()
             }
             _ => Vec::new(),
@@ -127,13 +128,13 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
 
     /// A digest of what the operator agrees to: the outages, the fenced nodes and the warnings.
     ///
-    /// It leaves out what changes by itself, such as the retries of a failed start and small changes of an estimate.
-    /// Otherwise the operator might never get to act.
+    /// The digest leaves out what changes by itself, such as the retries of a failed start and small changes of an
+    /// estimate. Otherwise the plan could differ at every submit, and the action would never be carried out.
     fn preview_id(&self, plan: &PlanView, warnings: &[String]) -> String {
         let mut outages = Vec::new();
         for outage in plan.outages.iter().filter(|outage| self.is_running(&outage.object)) {
-            let magnitude = outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2()));
-            outages.push((&outage.object, outage.role, magnitude));
+            let duration_magnitude = outage.lasts.map(|duration| (duration.basis, duration.ms.max(1_000).ilog2()));
+            outages.push((&outage.object, outage.role, duration_magnitude));
         }
         let fenced: Vec<_> =
             plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object).collect();
@@ -171,8 +172,9 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
         let ActionOptions { reason, until, force, .. } = self.options.clone();
         let mut lasts_ms = None;
         if !until.is_empty() {
-            let length = duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
-            lasts_ms = Some(length.as_millis() as u64);
+            let override_duration =
+                duration::parse(&until).map_err(|error| ApiError::new(ErrorCode::Usage, error.to_string()))?;
+            lasts_ms = Some(override_duration.as_millis() as u64);
         }
         let mut operation = operation.clone();
         if let Operation::ConfirmOff { boot, .. } = &mut operation {
@@ -192,7 +194,7 @@ impl<'a, B: ConsoleBackend> ActionRequest<'a, B> {
     }
 }
 
-/// Pushes the tip of `main` once more.
+/// Builds a request to push the tip of `main` again, although it was rolled back.
 fn retry_push_request(tip: &str) -> PushRequest {
     PushRequest {
         revision: tip.to_owned(),

@@ -16,7 +16,7 @@ const COOKIE_PREFIX: &str = "__Host-hafen=";
 const CONTENT_SECURITY_POLICY: &str = "default-src 'none'; style-src 'self'; script-src 'self'; img-src 'self'; connect-src 'self'; \
                       frame-src 'self'; form-action 'self'; base-uri 'none'; frame-ancestors 'none'";
 
-/// Refuses a POST from another site, which may be another port of this machine. Adds the security headers to every
+/// Refuses a POST from another origin, including another port of this machine. Adds the security headers to every
 /// response.
 pub async fn enforce_same_origin(request: Request, next: Next) -> Response {
     let mut response = if request.method().is_safe() || is_same_origin(&request) {
@@ -88,7 +88,8 @@ pub async fn sign_in_help<B: ClusterBackend>(State(console): ConsoleState<B>) ->
     Html(layout::bare_document(&auth::sign_in_help("Sign in with a link", &console.backend.node())).0)
 }
 
-/// Shows a button instead of signing in, so that a program that previews links does not use this one up.
+/// Shows the page of a login link, with a button that signs in. A plain GET must not sign in, because a link preview in
+/// a chat program would use up the one-time link.
 pub async fn confirm_sign_in<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Path(link): Path<String>,
@@ -111,7 +112,7 @@ pub async fn sign_in<B: ClusterBackend>(State(console): ConsoleState<B>, Path(li
     Ok(with_cookie(&secret, ends_ms.saturating_sub(backend.wall_ms()), Redirect::to("/")))
 }
 
-/// Ends the session. The browser forgets its cookie even if that fails.
+/// Ends the session. The browser's cookie is cleared even if the session cannot be ended in the cluster.
 pub async fn sign_out<B: ClusterBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,

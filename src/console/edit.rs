@@ -15,26 +15,27 @@ pub async fn list_manifests<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
 ) -> PageResult {
-    let current = console.current_status().await?;
+    let cached_status = console.current_status().await?;
     let history = console.backend.history(edit::MAX_COMMITS_SHOWN).await?;
-    console.show(&session, &edit::manifest_list_page(&current, &history)).await
+    console.show(&session, &edit::manifest_list_page(&cached_status, &history)).await
 }
 
-/// Shows the editor for a file of the newest commit. With `from`, it proposes the text of that earlier revision.
+/// Shows the editor for a file of the newest commit. If the query has `from`, the editor is prefilled with the file's
+/// text at that earlier commit.
 pub async fn open_file<B: ConsoleBackend>(
     State(console): ConsoleState<B>,
     Extension(session): CurrentSession,
     Path(path): Path<String>,
     Query(query): Query<EditQuery>,
 ) -> PageResult {
-    let tip = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
+    let latest_commit = console.backend.state().git_tip().cloned().ok_or_else(ApiError::no_manifests)?;
     let mut form_fields = BTreeMap::new();
     if let Some(earlier_revision) = &query.from {
         let earlier_file = console.backend.read_file(earlier_revision.as_str().into(), path.clone()).await?;
         form_fields.insert("text".into(), earlier_file.text);
         form_fields.insert("message".into(), format!("Take {path} back to {earlier_revision:.8}"));
     }
-    console.process_edit(&session, console.backend.read_file(tip, path).await?, query, form_fields).await
+    console.process_edit(&session, console.backend.read_file(latest_commit, path).await?, query, form_fields).await
 }
 
 /// Handles the form of the editor.
@@ -55,8 +56,8 @@ pub async fn submit_edit<B: ConsoleBackend>(
 }
 
 impl<B: ConsoleBackend> WebConsole<B> {
-    /// Checks the edit in the form, and applies it if the form names the plan that was shown. Otherwise it shows the
-    /// editor with the plan.
+    /// Handles a submitted edit. If the form has the id of the current plan, the edit is applied. Otherwise the editor
+    /// is shown again, with the plan.
     pub(super) async fn process_edit(
         &self,
         session: &SessionView,

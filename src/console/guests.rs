@@ -18,7 +18,7 @@ use serde::Deserialize;
 use std::time::Duration;
 
 /// xterm.js and noVNC need inline styles, and noVNC also needs `data:` images. So they run in a frame with this weaker
-/// policy.
+/// Content Security Policy.
 const FRAME_POLICY: &str = "default-src 'none'; style-src 'self' 'unsafe-inline'; script-src 'self'; \
                             img-src 'self' data:; connect-src 'self'; base-uri 'none'; frame-ancestors 'self'";
 /// How often an open console checks that its session is still valid.
@@ -35,15 +35,18 @@ pub async fn new_guest<B: ConsoleBackend>(
     Extension(session): CurrentSession,
     Query(form): Query<NewGuestForm>,
 ) -> PageResult {
-    let current = console.current_status().await?;
-    let spec = current.state.spec().ok_or_else(ApiError::no_manifests)?;
-    let tip = current.state.git_tip().ok_or_else(ApiError::no_manifests)?;
+    let cached_status = console.current_status().await?;
+    let spec = cached_status.state.spec().ok_or_else(ApiError::no_manifests)?;
+    let latest_commit = cached_status.state.git_tip().ok_or_else(ApiError::no_manifests)?;
     if form.name.is_empty() {
         return console.show(&session, &guests::new_guest_page(spec)).await;
     }
     let path = format!("{}/{}.yaml", guest_dir(spec), form.name);
-    let file =
-        TextView { path: path.trim_start_matches('/').to_owned(), revision: tip.to_string(), ..TextView::default() };
+    let file = TextView {
+        path: path.trim_start_matches('/').to_owned(),
+        revision: latest_commit.to_string(),
+        ..TextView::default()
+    };
     let form_fields =
         [("text".to_owned(), form.to_manifest()), ("message".to_owned(), format!("Add the guest {}", form.name))];
     console
@@ -51,18 +54,19 @@ pub async fn new_guest<B: ConsoleBackend>(
         .await
 }
 
-/// The directory for the manifest of a new guest: that of another guest, or else the root of the manifests.
+/// The directory for a new guest's manifest. It is the directory of an existing guest's manifest, or else the root of
+/// the manifests.
 fn guest_dir(spec: &Spec) -> &str {
     let root = spec.cluster.source.as_ref().map_or("", |source| source.path.trim_matches('/'));
     let Some((_, origin)) = spec.origins.iter().find(|(object, _)| object.kind == Kind::VirtualMachine) else {
         return root;
     };
     let dir = origin.file.rsplit_once('/').map_or("", |(dir, _)| dir);
-    // The other guest may be in a base outside the cluster's directory.
+    // The existing guest may be defined outside this cluster's directory, in base manifests that an overlay includes.
     if dir.starts_with(root) { dir } else { root }
 }
 
-/// Serves the document in which a guest's console runs.
+/// Serves the HTML page of the iframe that shows a guest's screen or serial console.
 pub async fn viewer_frame(
     Path(name): Path<String>,
     Query(GuestConsoleQuery { screen }): Query<GuestConsoleQuery>,

@@ -1,13 +1,13 @@
-//! The console: pages that every node serves on the cluster's port.
+//! The web console: the HTML pages that every node serves on the cluster's HTTPS port.
 //!
 //! `auth` signs people in. `live` serves the pages that follow the cluster, and their event stream. `actions` runs
 //! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and is
 //! pure. `assets` has the style sheet and the scripts.
 //!
-//! Invariants: only a POST from one of our own pages changes anything; nothing is done whose plan was not shown; all
-//! text is escaped; a viewer sees no manifest and no output of an agent.
+//! Invariants: only a POST from one of the console's own pages changes anything. No action runs before its plan was
+//! shown. All text is escaped. A read-only session sees no manifest and no output of an agent.
 //!
-//! Deliberately absent: decisions and data of its own. It shows what `api` answers.
+//! The console makes no decisions and stores no cluster data. It shows what the `api` crate returns.
 
 mod actions;
 mod auth;
@@ -31,7 +31,7 @@ use pages::layout::{self, FlashMessage, Page};
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-/// The largest form: a file of 4 MiB, in which percent-encoding may triple each byte.
+/// The maximum size of a submitted form. It fits a file of 4 MiB even if percent-encoding triples each byte.
 const BODY_LIMIT: usize = 12 << 20;
 const CSS_TYPE: &str = "text/css; charset=utf-8";
 const SCRIPT_TYPE: &str = "text/javascript; charset=utf-8";
@@ -45,7 +45,7 @@ impl<B: StatusBackend + InspectBackend + OperateBackend + DeployBackend + GuestB
 struct WebConsole<B> {
     backend: Arc<B>,
     page_cache: Mutex<live::PageCache>,
-    /// The message that the next page of each session shows about its last action, by session id.
+    /// For each session id: the message about its last action, which its next page shows once.
     flash_messages: Mutex<BTreeMap<String, FlashMessage>>,
 }
 
@@ -53,7 +53,7 @@ type ConsoleState<B> = State<Arc<WebConsole<B>>>;
 type CurrentSession = Extension<SessionView>;
 type PageResult = Result<Response, ErrorPage>;
 
-/// An error as a page.
+/// An API error that is rendered as an HTML page.
 struct ErrorPage(ApiError);
 
 impl From<ApiError> for ErrorPage {
@@ -120,9 +120,9 @@ impl<B: ConsoleBackend> WebConsole<B> {
 
     /// Responds with a page, including the navigation and the pending flash message.
     async fn show(&self, session: &SessionView, page: &Page) -> PageResult {
-        let current = self.current_status().await?;
+        let cached_status = self.current_status().await?;
         let flash = lock(&self.flash_messages).remove(&session.id);
-        Ok(Html(layout::full_document(&current, session, page, flash).0).into_response())
+        Ok(Html(layout::full_document(&cached_status, session, page, flash).0).into_response())
     }
 
     /// Redirects to the start page, which then shows the message.
@@ -132,7 +132,8 @@ impl<B: ConsoleBackend> WebConsole<B> {
     }
 }
 
-/// The caller for the log. Anybody can claim any author, so the name includes the user who created the login link.
+/// The identity under which the actions of a session are recorded in the log. The author is freely chosen at login, so
+/// the name also includes the system user who created the login link.
 fn caller_of(session: &SessionView) -> Caller {
     let name = pages::widgets::author_name(&session.author);
     Caller {

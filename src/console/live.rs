@@ -1,4 +1,4 @@
-//! Serves the pages that follow the cluster, and streams a new version whenever one changes.
+//! Serves the pages that show the live state of the cluster, and streams a new version of a page whenever it changes.
 
 use super::pages::{cluster, guests, service, what_if};
 use super::{ConsoleBackend, ConsoleState, CurrentSession, PageResult, WebConsole, parse_form};
@@ -26,12 +26,13 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::{OnceCell, watch};
 
-/// The browser marks a page as stale after 5 s without an event.
+/// How often an open page gets an event even if nothing changes. The browser marks a page as stale after 5 s without
+/// one.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(2);
-/// How long one rendering may simulate losses. The stream delivers the remaining results later.
+/// How long rendering a page may spend on simulating failures. The event stream delivers the remaining results later.
 const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(1);
 const MAP_LOSSES_TIME_BUDGET: Duration = Duration::from_millis(30);
-/// Viewers choose the addresses, so the cache needs a limit. People have far fewer different pages open.
+/// The maximum number of cached pages. Clients can request any number of different URLs, so the cache needs a limit.
 const MAX_CACHED_PAGES: usize = 100;
 
 /// The rendered pages of one [`CachedStatus`].
@@ -48,8 +49,9 @@ struct PageKey {
 }
 
 impl PageCache {
-    /// The cell for a page. Drops all pages first if they show another status, or if there are too many.
-    fn cell(&mut self, status: &Arc<CachedStatus>, key: PageKey) -> Arc<OnceCell<Arc<Page>>> {
+    /// The cache slot for a page. The cache is cleared first if it was filled for an older status, or if it is too
+    /// large.
+    fn page_slot(&mut self, status: &Arc<CachedStatus>, key: PageKey) -> Arc<OnceCell<Arc<Page>>> {
         let is_current = self.status.as_ref().is_some_and(|cached| Arc::ptr_eq(cached, status));
         if !is_current || self.pages.len() > MAX_CACHED_PAGES {
             self.status = Some(Arc::clone(status));
@@ -64,7 +66,7 @@ pub async fn live_page<B: ConsoleBackend>(
     Extension(session): CurrentSession,
     uri: Uri,
 ) -> PageResult {
-    let page = console.render(&*console.current_status().await?, &uri, session.may_act).await?;
+    let page = console.render_live_page(&*console.current_status().await?, &uri, session.may_act).await?;
     console.show(&session, &page).await
 }
 
@@ -90,15 +92,15 @@ pub async fn go_to_name<B: ConsoleBackend>(
 
 impl<B: ConsoleBackend> WebConsole<B> {
     /// Renders the page at this address.
-    async fn render(&self, current: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
+    async fn render_live_page(&self, cached_status: &CachedStatus, uri: &Uri, may_act: bool) -> Result<Page, ApiError> {
         let query: PageQuery = parse_form(uri.query().unwrap_or_default())?;
-        let ctx = PageContext { current, query: &query, may_act };
+        let ctx = PageContext { cached_status, query: &query, may_act };
         if let Some(name) = uri.path().strip_prefix("/s/") {
             return self.render_service(ctx, name).await;
         }
         if let Some(rest) = uri.path().strip_prefix(guests::GUESTS_PATH) {
             let Some(name) = rest.strip_prefix('/') else { return Ok(guests::guest_list_page(ctx)) };
-            let Some(guest) = current.status.guests.iter().find(|guest| guest.name == name) else {
+            let Some(guest) = cached_status.status.guests.iter().find(|guest| guest.name == name) else {
                 return Err(ApiError::new(ErrorCode::NoSuchObject, format!("there is no guest `{name}`")));
             };
             return Ok(guests::guest_page(ctx, guest));
@@ -115,34 +117,35 @@ impl<B: ConsoleBackend> WebConsole<B> {
 
     /// Renders the page of a resource. A group or a clone is represented by its last member.
     async fn render_service(&self, ctx: PageContext<'_>, name: &str) -> Result<Page, ApiError> {
-        let state = &ctx.current.state;
+        let state = &ctx.cached_status.state;
         let resource = operate::resolve_resource(state, name)?;
         let member = state.spec().and_then(|spec| spec.primitives_of(&resource).pop()).unwrap_or(&resource);
         let why = self.backend.why(member.clone(), None).await?;
-        let evidence = self.load_evidence(ctx, member.as_str()).await;
-        Ok(service::service_page(ctx, &why, evidence.as_ref(), &self.backend.events().history()))
+        let failure_details = self.load_failure_details(ctx, member.as_str()).await;
+        Ok(service::service_page(ctx, &why, failure_details.as_ref(), &self.backend.events().history()))
     }
 
     async fn render_cluster(&self, ctx: PageContext<'_>) -> Page {
-        let evidence = match ctx.current.overview.problems.first().and_then(|problem| problem.instance.as_ref()) {
-            Some(instance) => self.load_evidence(ctx, resource_of(instance)).await,
-            None => None,
-        };
-        let losses = if cluster::shows_losses(ctx.current) {
+        let failure_details =
+            match ctx.cached_status.overview.problems.first().and_then(|problem| problem.instance.as_ref()) {
+                Some(instance) => self.load_failure_details(ctx, resource_of(instance)).await,
+                None => None,
+            };
+        let losses = if cluster::shows_losses(ctx.cached_status) {
             losses(&self.backend, None, MAP_LOSSES_TIME_BUDGET).await.ok()
         } else {
             None
         };
         let events = self.backend.events().newest(cluster::MAX_EVENTS_READ);
-        cluster::cluster_page(ctx, evidence.as_ref(), losses.as_ref(), &events, &self.backend.events().history())
+        cluster::cluster_page(ctx, failure_details.as_ref(), losses.as_ref(), &events, &self.backend.events().history())
     }
 
     /// Loads the last output of a resource's agent, and its manifest. Viewers may see neither.
-    async fn load_evidence(&self, ctx: PageContext<'_>, name: &str) -> Option<FailureDetails> {
+    async fn load_failure_details(&self, ctx: PageContext<'_>, name: &str) -> Option<FailureDetails> {
         if !ctx.may_act {
             return None;
         }
-        let state = &ctx.current.state;
+        let state = &ctx.cached_status.state;
         let origin = state.spec()?.origin(Kind::Resource, name)?;
         let target = state.target.as_ref()?;
         let records = state.history.iter().filter(|(key, _)| key.instance.resource.as_str() == name);
@@ -165,12 +168,12 @@ impl<B: ConsoleBackend> WebConsole<B> {
         Ok(ManifestExcerpt { location: origin.to_string(), lines, commits })
     }
 
-    /// Renders a page once for all who have it open.
-    async fn render_cached(&self, current: &Arc<CachedStatus>, uri: &Uri, may_act: bool) -> Arc<Page> {
+    /// Renders a page, or takes it from the cache. All browsers that show the same page share one rendering.
+    async fn render_cached(&self, cached_status: &Arc<CachedStatus>, uri: &Uri, may_act: bool) -> Arc<Page> {
         let key = PageKey { uri: uri.to_string(), may_act };
-        let cell = lock(&self.page_cache).cell(current, key.clone());
-        let page = cell.get_or_init(|| async {
-            let result = self.render(current, uri, may_act).await;
+        let page_slot = lock(&self.page_cache).page_slot(cached_status, key.clone());
+        let page = page_slot.get_or_init(|| async {
+            let result = self.render_live_page(cached_status, uri, may_act).await;
             Arc::new(result.unwrap_or_else(|error| pages::auth::error(&error)))
         });
         let page = Arc::clone(page.await);
@@ -186,17 +189,18 @@ pub struct LiveStreamQuery {
     page: String,
 }
 
-/// One open page.
+/// A page that is open in a browser and receives updates through the event stream.
 struct PageSubscriber<B> {
     console: Arc<WebConsole<B>>,
     headers: HeaderMap,
-    /// None: the content of this page is static, and only its freshness stamp is updated.
+    /// The URL of the page to render again after each change. None for a static page, on which only the line about its
+    /// freshness is updated.
     uri: Option<Uri>,
     changes: watch::Receiver<u64>,
-    last_sent: Option<Arc<Page>>,
-    /// The pause before the next rendering. It is as long as the last rendering took, so that pages leave processor
-    /// time for a failover.
-    pause: Duration,
+    last_sent_page: Option<Arc<Page>>,
+    /// The pause before the page is rendered again. It equals the duration of the last rendering, so that open pages
+    /// leave CPU time for a failover.
+    render_pause: Duration,
 }
 
 /// Streams the updates of one open page as server-sent events, until its session ends.
@@ -207,7 +211,8 @@ pub async fn event_stream<B: ConsoleBackend>(
 ) -> Response {
     let uri = page.parse().ok().filter(is_live_page);
     let changes = console.backend.cache().subscribe();
-    let subscriber = PageSubscriber { console, headers, uri, changes, last_sent: None, pause: Duration::ZERO };
+    let subscriber =
+        PageSubscriber { console, headers, uri, changes, last_sent_page: None, render_pause: Duration::ZERO };
     let event_batches = futures_util::stream::unfold(Some(subscriber), |subscriber| async {
         let mut subscriber = subscriber?;
         Some(match subscriber.next_events().await {
@@ -237,17 +242,17 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
     async fn next_events(&mut self) -> Option<Vec<Event>> {
         let _changed_or_not = tokio::join!(
             tokio::time::timeout(KEEP_ALIVE_INTERVAL, self.changes.changed()),
-            tokio::time::sleep(self.pause)
+            tokio::time::sleep(self.render_pause)
         );
         let session = auth::find_session(&*self.console.backend, &self.headers)?;
         let started_at = Instant::now();
-        let Ok(current) = self.console.current_status().await else { return Some(Vec::new()) };
+        let Ok(cached_status) = self.console.current_status().await else { return Some(Vec::new()) };
 
         let mut events = Vec::new();
         if let Some(uri) = &self.uri {
-            let page = self.console.render_cached(&current, uri, session.may_act).await;
+            let page = self.console.render_cached(&cached_status, uri, session.may_act).await;
             if self
-                .last_sent
+                .last_sent_page
                 .as_ref()
                 .is_none_or(|previous| !Arc::ptr_eq(previous, &page) && previous.main.0 != page.main.0)
             {
@@ -256,10 +261,10 @@ impl<B: ConsoleBackend> PageSubscriber<B> {
             if page.is_incomplete {
                 self.changes.mark_changed();
             }
-            self.last_sent = Some(page);
+            self.last_sent_page = Some(page);
         }
-        events.push(html_event("stamp", layout::freshness_stamp(&current.status, Freshness::Live)));
-        self.pause = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
+        events.push(html_event("stamp", layout::freshness_indicator(&cached_status.status, Freshness::Live)));
+        self.render_pause = started_at.elapsed().min(KEEP_ALIVE_INTERVAL);
         Some(events)
     }
 }

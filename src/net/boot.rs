@@ -1,17 +1,17 @@
-//! The id of a boot for machines that share a kernel, which means containers.
+//! Computes the boot id of a node that runs in a container, and so shares its kernel with the host.
 //!
 //! Input: what the kernel and `/run` report about this environment, and the boot id that this node used last. Output:
 //! the boot id.
 //!
 //! When a container ends, everything that ran inside ends too, as on a machine that is switched off. But the kernel's
-//! boot id belongs to the host and stays the same. With that id, the next start of the container would have the id of a
-//! boot that was proven off, and the cluster would never accept it again. So the boot id of a container is the kernel's
-//! id plus the start time of its first process and the number of its process namespace.
+//! boot id belongs to the host and stays the same. A restarted container would then have the id of a boot that was
+//! proven off, and the cluster would never accept it again. So the boot id of a container is the kernel's id plus the
+//! start time of its first process and the inode number of its PID namespace.
 //!
-//! Invariants: a machine with its own kernel uses the kernel's id alone; an id never changes while any service of the
-//! node may run. Therefore a node keeps its kind of id until the kernel's id changes, even if an earlier release used
-//! the kernel's id inside a container. An environment counts as a container only if all signs agree. A container that
-//! shares the network of its host does not count as one, because its addresses stay when it ends.
+//! Invariants: a machine with its own kernel uses the kernel's boot id alone. A node's boot id never changes while any
+//! of its services may run. So a node switches between the kernel's id and a container id only when the kernel reboots.
+//! A node counts as a container only if all indicators agree. A container that shares the host's network does not
+//! count, because its IP addresses outlive it.
 
 use super::NetError;
 use super::clock::{BOOT_ID_FILE_VARIABLE, boot_id};
@@ -19,22 +19,22 @@ use hafen_model::BootId;
 use std::fs;
 use std::path::Path;
 
-/// The number that the kernel gives to the process namespace of the machine itself (`PROC_PID_INIT_INO`).
+/// The inode number of the host's initial PID namespace (`PROC_PID_INIT_INO` in the kernel).
 const INITIAL_PID_NAMESPACE: u64 = 0xEFFF_FFFC;
 /// Files that container managers create inside a container: systemd-nspawn, LXC and others through systemd; Docker;
 /// Podman.
 const CONTAINER_MARKER_FILES: [&str; 3] = ["run/systemd/container", ".dockerenv", "run/.containerenv"];
 
-/// The signs that tell a container from a machine.
+/// The indicators that distinguish a container from a physical or virtual machine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct ContainerSigns {
-    /// The number of the process namespace.
+struct ContainerIndicators {
+    /// The inode number of this process's PID namespace.
     pid_namespace: u64,
     /// When the first process of this namespace started, in ticks since the kernel's boot.
     init_start_ticks: u64,
-    /// A file of a container manager exists.
+    /// Whether one of the `CONTAINER_MARKER_FILES` exists.
     has_marker_file: bool,
-    /// At least one network interface is a device of the machine.
+    /// Whether at least one network interface is backed by a hardware device.
     has_physical_nic: bool,
 }
 
@@ -47,25 +47,26 @@ pub fn effective_boot_id(data_dir: &Path) -> Result<BootId, NetError> {
     // The file contains `BOOT COUNTER`. Ignore a damaged file here: `next_incarnation` reports it.
     let previous_id = fs::read_to_string(data_dir.join("incarnation")).unwrap_or_default();
     let previous_id = BootId::new(previous_id.split(' ').next().unwrap_or_default());
-    Ok(choose_boot_id(kernel_boot_id, ContainerSigns::read(Path::new("/")), previous_id.split_machine_number().0))
+    Ok(choose_boot_id(kernel_boot_id, ContainerIndicators::read(Path::new("/")), previous_id.split_machine_number().0))
 }
 
-/// Chooses between the kernel's id and a container's id. A node keeps its kind of id until the kernel's id changes.
-fn choose_boot_id(kernel_boot_id: BootId, signs: Option<ContainerSigns>, previous_id: &str) -> BootId {
+/// Chooses between the kernel's boot id and a container boot id. Until the kernel reboots, a node keeps the form that
+/// `previous_id` has.
+fn choose_boot_id(kernel_boot_id: BootId, indicators: Option<ContainerIndicators>, previous_id: &str) -> BootId {
     let had_container_id = previous_id.strip_prefix(kernel_boot_id.as_str()).is_some_and(|rest| rest.starts_with('.'));
 
-    match signs {
-        Some(signs) if had_container_id => signs.container_boot_id(&kernel_boot_id),
+    match indicators {
+        Some(indicators) if had_container_id => indicators.container_boot_id(&kernel_boot_id),
         None if had_container_id => BootId::new(previous_id),
-        Some(signs) if previous_id != kernel_boot_id.as_str() && signs.is_container() => {
-            signs.container_boot_id(&kernel_boot_id)
+        Some(indicators) if previous_id != kernel_boot_id.as_str() && indicators.is_container() => {
+            indicators.container_boot_id(&kernel_boot_id)
         }
         Some(_) | None => kernel_boot_id,
     }
 }
 
-impl ContainerSigns {
-    /// Reads the signs. None if one of them cannot be read; then this node draws no conclusion.
+impl ContainerIndicators {
+    /// Reads the container indicators from the file system below `root`. None if one of them cannot be read.
     fn read(root: &Path) -> Option<Self> {
         let pid_namespace = fs::read_link(root.join("proc/self/ns/pid")).ok()?;
         let pid_namespace = pid_namespace.to_str()?.strip_prefix("pid:[")?.strip_suffix(']')?.parse().ok()?;
@@ -99,8 +100,8 @@ mod tests {
 
     const KERNEL_ID: &str = "6f2c8f0e-5f0a-4c55-9d0c-2f1f0e0c7b11";
 
-    fn container() -> ContainerSigns {
-        ContainerSigns {
+    fn container() -> ContainerIndicators {
+        ContainerIndicators {
             pid_namespace: 4_026_532_567,
             init_start_ticks: 8_812_345,
             has_marker_file: true,
@@ -108,18 +109,18 @@ mod tests {
         }
     }
 
-    fn id(signs: ContainerSigns, previous_id: &str) -> String {
-        choose_boot_id(BootId::new(KERNEL_ID), Some(signs), previous_id).to_string()
+    fn id(indicators: ContainerIndicators, previous_id: &str) -> String {
+        choose_boot_id(BootId::new(KERNEL_ID), Some(indicators), previous_id).to_string()
     }
 
     #[test]
     fn every_container_and_every_start_of_it_has_its_own_boot_id() {
         let first = id(container(), "");
-        let again = id(ContainerSigns { init_start_ticks: 9_000_000, ..container() }, &first);
-        let other = id(ContainerSigns { pid_namespace: 4_026_532_600, ..container() }, "");
+        let again = id(ContainerIndicators { init_start_ticks: 9_000_000, ..container() }, &first);
+        let other = id(ContainerIndicators { pid_namespace: 4_026_532_600, ..container() }, "");
         assert!(first != again && first != other && again != other);
         assert_eq!(id(container(), &first), first, "a daemon that is restarted is in the same boot");
-        let longest = ContainerSigns {
+        let longest = ContainerIndicators {
             init_start_ticks: u64::from(u32::MAX) * 8,
             pid_namespace: u64::from(u32::MAX),
             ..container()
@@ -130,11 +131,11 @@ mod tests {
     #[test]
     fn a_machine_with_its_own_kernel_uses_the_kernel_boot_id() {
         let non_containers = [
-            ContainerSigns { pid_namespace: INITIAL_PID_NAMESPACE, ..container() },
-            ContainerSigns { has_marker_file: false, ..container() },
-            ContainerSigns { has_physical_nic: true, ..container() },
+            ContainerIndicators { pid_namespace: INITIAL_PID_NAMESPACE, ..container() },
+            ContainerIndicators { has_marker_file: false, ..container() },
+            ContainerIndicators { has_physical_nic: true, ..container() },
         ];
-        assert!(non_containers.into_iter().all(|signs| id(signs, "") == KERNEL_ID));
+        assert!(non_containers.into_iter().all(|indicators| id(indicators, "") == KERNEL_ID));
         assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, "").as_str(), KERNEL_ID);
     }
 
@@ -147,8 +148,8 @@ mod tests {
     #[test]
     fn a_changed_container_sign_does_not_change_the_boot_id() {
         let first = id(container(), "");
-        assert_eq!(id(ContainerSigns { has_physical_nic: true, ..container() }, &first), first);
-        assert_eq!(id(ContainerSigns { has_marker_file: false, ..container() }, &first), first);
+        assert_eq!(id(ContainerIndicators { has_physical_nic: true, ..container() }, &first), first);
+        assert_eq!(id(ContainerIndicators { has_marker_file: false, ..container() }, &first), first);
         assert_eq!(choose_boot_id(BootId::new(KERNEL_ID), None, &first).as_str(), first);
     }
 
@@ -159,15 +160,15 @@ mod tests {
             fs::create_dir_all(root.path().join(name).parent().unwrap()).unwrap();
             fs::write(root.path().join(name), text).unwrap();
         };
-        assert_eq!(ContainerSigns::read(root.path()), None);
+        assert_eq!(ContainerIndicators::read(root.path()), None);
         let stat = "1 (odd ) name) S 0 0 0 0 -1 4194560 1 2 0 3 4 5 6 7 20 0 1 0 8812345 6667 45 18446744073709551615";
         write("proc/1/stat", stat);
         fs::create_dir_all(root.path().join("proc/self/ns")).unwrap();
         std::os::unix::fs::symlink("pid:[4026532567]", root.path().join("proc/self/ns/pid")).unwrap();
         write(".dockerenv", "");
         fs::create_dir_all(root.path().join("sys/class/net/eth0")).unwrap();
-        assert_eq!(ContainerSigns::read(root.path()), Some(container()));
+        assert_eq!(ContainerIndicators::read(root.path()), Some(container()));
         fs::create_dir_all(root.path().join("sys/class/net/eth1/device")).unwrap();
-        assert!(ContainerSigns::read(root.path()).unwrap().has_physical_nic);
+        assert!(ContainerIndicators::read(root.path()).unwrap().has_physical_nic);
     }
 }

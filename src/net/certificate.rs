@@ -1,7 +1,7 @@
 //! The cluster's CA and the certificates of nodes.
 //!
-//! Answers: what is the name of a node in TLS ([`server_name`]), which node does a certificate belong to
-//! ([`belongs_to`]). Input → output: keys, names and a wall time → PEM texts.
+//! [`server_name`] returns the name of a node in TLS, and [`belongs_to`] checks which node a certificate is for. The
+//! other functions create keys and certificates as PEM strings.
 //!
 //! A node's name in TLS is a hash of its name, because manifests allow names that DNS does not (underscores, 128
 //! characters, case-sensitive letters). A certificate is valid for servers and clients. Deliberately absent:
@@ -19,17 +19,19 @@ use std::time::Duration;
 
 /// How far the clocks of two nodes may differ when they are set up.
 const CLOCK_TOLERANCE: Duration = Duration::from_secs(24 * 3600);
-/// Ten years: longer than a machine is in use, so no certificate expires inside a running cluster.
+/// How long a certificate is valid. Ten years is longer than a machine is in use, so none expires in a running cluster.
 const VALIDITY: Duration = Duration::from_secs(10 * 366 * 24 * 3600);
-/// 40 hex digits are 160 bits. No two names ever collide, and the label stays below DNS's limit of 63 characters.
-const NAME_DIGITS: usize = 40;
-/// The largest wall time (ms) for which a date ten years later still has a four-digit year. X.509 allows no others.
-const LATEST_NOW_MS: u64 = 250_000_000_000_000;
+/// How many hex digits of the hash of a node's name form its TLS name. 160 bits rule out collisions, and fit into a DNS
+/// label of at most 63 characters.
+const SERVER_NAME_HEX_DIGITS: usize = 40;
+/// The upper limit for the current time (ms since 1970) when a certificate is created. The expiry date ten years later
+/// must have a four-digit year, as X.509 requires.
+const MAX_ISSUE_TIME_MS: u64 = 250_000_000_000_000;
 
 /// The name of a node in TLS: `<40 hex digits>.node.hafen`.
 pub fn server_name(node: &NodeId) -> String {
     let digest = Digest::of(node.as_str().as_bytes()).to_string();
-    format!("{}.node.hafen", &digest[..NAME_DIGITS])
+    format!("{}.node.hafen", &digest[..SERVER_NAME_HEX_DIGITS])
 }
 
 /// Whether a certificate with these subject alternative names is that of `node`.
@@ -112,7 +114,7 @@ fn sign(
 }
 
 fn certificate_params(common_name: &str, now_ms: u64) -> CertificateParams {
-    let now = Duration::from_millis(now_ms.min(LATEST_NOW_MS));
+    let now = Duration::from_millis(now_ms.min(MAX_ISSUE_TIME_MS));
     let mut params = CertificateParams::default();
     params.not_before = date_time_ymd(1970, 1, 1) + now.saturating_sub(CLOCK_TOLERANCE);
     params.not_after = date_time_ymd(1970, 1, 1) + now + VALIDITY;

@@ -1,7 +1,7 @@
 //! Time and boots of this machine: the monotonic clock, the boot id, the number of daemon starts.
 //!
-//! Input → output: the kernel and one file → [`time_since_boot`], [`boot_id`], [`next_incarnation`]. Invariant: an
-//! incarnation is on disk before it is returned, so no two daemons on one boot get the same one.
+//! An incarnation identifies one run of the daemon: it is the boot id plus a counter of daemon starts.
+//! [`next_incarnation`] writes it to disk before returning it, so no two daemons in one boot get the same one.
 
 use super::NetError;
 use hafen_fs::FileMode;

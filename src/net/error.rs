@@ -4,7 +4,7 @@ use hafen_model::NodeId;
 use std::io;
 use std::path::PathBuf;
 
-/// An error of `net`.
+/// An error in the communication between nodes, or in a node's identity files.
 ///
 /// For requests there are three cases, which callers must distinguish: [`NetError::NotSent`] (safe to repeat),
 /// [`NetError::OutcomeUnknown`] (the request may have been executed) and [`NetError::Status`] (the peer answered).
@@ -55,7 +55,7 @@ pub enum NetError {
     Thread(#[source] io::Error),
     #[error("`{text}` is not a join token: {reason}")]
     Token { text: String, reason: &'static str },
-    /// No address of the token answered as a member of the token's cluster.
+    /// Joining failed: no server at the addresses in the join token answered as a member of the token's cluster.
     #[error("no address of the token could be joined: {reason}")]
     Join { reason: String },
     #[error("the system has no randomness")]

@@ -3,14 +3,15 @@
 //! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`HeartbeatContacts`] on demand,
 //! and a signal when something changed.
 //!
-//! There is one UDP socket per link, with the same port number as the HTTPS listener; address `i` of this node talks to
-//! address `i` of the peers. Ten heartbeats a second on each link over TLS would cost more processor time than
-//! everything else in the daemon, so heartbeats are UDP datagrams with an HMAC. The heartbeats have their own thread,
-//! so neither an fsync nor a busy executor delays them. The thread wakes up at least once per interval, reads
-//! everything that has arrived, publishes a new `as_of`, and sends. The arrival time of a beat is the kernel's
-//! timestamp, not the time of reading. So silence is measured exactly, although the thread does not wait for datagrams.
-//! To wake up for every datagram would cost more than to read it. Deliberately absent: any decision
-//! ([`crate::contacts`] keeps the table), and the format ([`crate::datagram`]).
+//! There is one UDP socket per link, with the same port number as the HTTPS listener. Address `i` of this node talks to
+//! address `i` of the peers. Heartbeats are UDP datagrams with an HMAC, because TLS would cost more CPU time than
+//! everything else in the daemon. They have their own thread, so neither an fsync nor a busy executor delays them.
+//!
+//! The thread wakes up at least once per interval, reads all datagrams that have arrived, publishes a new snapshot, and
+//! sends. It does not wake up for each datagram, which would be expensive. Arrival times are exact anyway, because they
+//! are the kernel's timestamps.
+//!
+//! [`crate::contacts`] records which node was heard when, and [`crate::datagram`] defines the wire format.
 
 use super::contacts::{HeartbeatContacts, HeartbeatTable, LocalLogProgress};
 use super::datagram::{Heartbeat, HeartbeatCodec, MAX_DATAGRAM_BYTES};
@@ -33,14 +34,16 @@ use tokio::sync::watch;
 /// How many datagrams are read from one socket in a row. This is more than the buffer holds, so everything that has
 /// arrived is read. Reading so many takes about 20 ms, so a flood of datagrams cannot stop this node from sending.
 const MAX_DATAGRAMS_PER_READ: usize = 4096;
-/// Holds what 64 nodes send in several seconds, in case this thread is suspended for so long. The kernel may grant
-/// less.
+/// The size of each socket's receive buffer. It holds several seconds of heartbeats from 64 nodes, in case this thread
+/// is suspended. The kernel may grant less.
 const RECEIVE_BUFFER_BYTES: usize = 4 << 20;
-/// A shorter interval would only add load; the `Fast` profile uses 50 ms.
+/// The minimum time between two heartbeats. A shorter one would only add load; the `Fast` profile uses 50 ms.
 const MIN_INTERVAL: Duration = Duration::from_millis(10);
-/// Input is read at least this often, even if the interval is longer, so that a peer's first beat is noticed quickly.
+/// The longest time that the heartbeat thread sleeps, even if the heartbeat interval is longer. A peer's first
+/// heartbeat is then noticed quickly.
 const MAX_SLEEP: Duration = Duration::from_millis(100);
-/// The limit of links. The number of a link is sent in one byte, and no cluster needs more networks than this.
+/// The maximum number of network links of a node. A link's number is sent in one byte, and no cluster needs more
+/// networks than this.
 const MAX_LINKS: usize = 8;
 
 /// The settings of the heartbeat thread.
@@ -51,8 +54,8 @@ pub struct HeartbeatConfig {
     pub links: Vec<IpAddr>,
     pub port: u16,
     pub interval: Duration,
-    /// If the thread was not scheduled for this long, it restarts the measurement of all silences. At most the time
-    /// after which a node is suspected.
+    /// If the heartbeat thread does not run for this long, it counts as stalled, and measures the silence of all peers
+    /// from zero again. This must not exceed the time after which a node becomes suspect.
     pub stall_after: Duration,
     /// The nodes to exchange heartbeats with: all nodes if this node is a voter, otherwise only the voters.
     pub peers: BTreeMap<NodeId, PeerAddr>,
@@ -73,7 +76,7 @@ struct HeartbeatShared {
 
 struct HeartbeatState {
     table: HeartbeatTable,
-    /// An `Arc`, because the thread uses it while it sends without the lock.
+    /// The addresses of the peers. They are in an `Arc`, so that the thread can send to them without holding the lock.
     peers: Arc<BTreeMap<NodeId, PeerAddr>>,
     /// This node's addresses, link 0 first.
     links: Vec<SocketAddr>,
@@ -108,34 +111,36 @@ impl HeartbeatService {
         Ok(Self { shared, changes, snapshot_times, thread: Some(thread.map_err(NetError::Thread)?) })
     }
 
-    /// The current snapshot; its time is [`HeartbeatContacts::as_of`].
+    /// A snapshot of when each peer was last heard. [`HeartbeatContacts::as_of`] is the time of the snapshot.
     pub fn contacts(&self) -> HeartbeatContacts {
         self.shared.lock().table.contacts().clone()
     }
 
-    /// Changes its value when a boot is heard for the first time, when a link goes up or down, and after a stall. It
-    /// does not change because a silence gets longer: to wait for a threshold, set a timer.
+    /// A receiver that is notified when a peer's boot is heard for the first time, when a link goes up or down, and
+    /// after the heartbeat thread has stalled. Mere silence does not notify it, so use a timer to wait for a time-out.
     pub fn changes(&self) -> watch::Receiver<u64> {
         self.changes.clone()
     }
 
-    /// Changes with every new [`HeartbeatContacts::as_of`], at least once per interval. For callers that watch how long
-    /// a silence lasts.
+    /// A receiver that gets the time of each new snapshot ([`HeartbeatContacts::as_of`]), at least once per heartbeat
+    /// interval. Use it to watch how long a peer stays silent.
     pub fn snapshot_times(&self) -> watch::Receiver<Duration> {
         self.snapshot_times.clone()
     }
 
-    /// Returns a number for [`HeartbeatContacts::has_echoed`]. Only a peer that is alive after this call can echo it.
+    /// The sequence number of this node's next heartbeat, for [`HeartbeatContacts::has_echoed`]. A peer that echoes it
+    /// was alive after this call.
     pub fn nonce(&self) -> u64 {
         self.shared.lock().table.contacts().last_sent_seq + 1
     }
 
-    /// Only on the leader: acknowledges these beats of these nodes, in every beat from the next one on.
+    /// Sets the heartbeats that this node acknowledges in all its further heartbeats. `acks` has the daemon run and the
+    /// sequence number for each node. Only the leader calls this.
     pub fn acknowledge(&self, acks: BTreeMap<NodeId, (Incarnation, u64)>) {
         self.shared.lock().table.acknowledge(acks);
     }
 
-    /// Replaces the peers, from the next beat on.
+    /// Replaces the nodes with which this node exchanges heartbeats, from the next heartbeat on.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, PeerAddr>) {
         self.shared.set_peers(peers);
     }
@@ -146,10 +151,10 @@ impl HeartbeatService {
         let peers = {
             let mut state = self.shared.lock();
             // An address cannot be bound twice, so the thread keeps the sockets of addresses that stay.
-            let added =
+            let added_sockets =
                 links.iter().filter(|address| !state.links.contains(address)).map(|address| bind_socket(*address));
-            let added = added.collect::<Result<Vec<_>, _>>()?;
-            state.new_sockets.get_or_insert_default().extend(added);
+            let added_sockets = added_sockets.collect::<Result<Vec<_>, _>>()?;
+            state.new_sockets.get_or_insert_default().extend(added_sockets);
             state.links = links;
             BTreeMap::clone(&state.peers)
         };
@@ -157,13 +162,13 @@ impl HeartbeatService {
         Ok(())
     }
 
-    /// Sets the log progress that this node reports to the others, from the next beat on. None: some member cannot read
-    /// it yet.
+    /// Sets the progress in the Raft log that this node reports in its heartbeats. None leaves it out, for clusters in
+    /// which some member is too old to parse it.
     pub fn set_log_progress(&self, log_progress: Option<LocalLogProgress>) {
         self.shared.lock().table.set_log_progress(log_progress);
     }
 
-    /// Changes the interval and the length of a stall, from the next beat on.
+    /// Changes the heartbeat interval and [`HeartbeatConfig::stall_after`], from the next heartbeat on.
     pub fn set_timing(&self, interval: Duration, stall_after: Duration) {
         self.shared.lock().table.set_timing(interval.max(MIN_INTERVAL), stall_after);
     }
@@ -190,7 +195,8 @@ impl HeartbeatShared {
         state.peers = Arc::new(peers);
     }
 
-    /// Locks the state, for microseconds only. No call leaves the table half changed, so ignore a poisoned lock.
+    /// Locks the shared state; hold the lock only briefly. A poisoned lock is ignored, because no call leaves the
+    /// heartbeat table half changed.
     fn lock(&self) -> MutexGuard<'_, HeartbeatState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -208,17 +214,17 @@ struct HeartbeatWorker {
 
 impl HeartbeatWorker {
     fn run(mut self) {
-        let mut next_beat = clock::time_since_boot();
+        let mut next_send_time = clock::time_since_boot();
         while !self.shared.should_stop.load(Ordering::Relaxed) {
             self.apply_new_links();
             let (interval, changes) = self.receive_all();
             let now = clock::time_since_boot();
-            if now >= next_beat {
+            if now >= next_send_time {
                 self.send();
-                next_beat = (next_beat + interval).max(now);
+                next_send_time = (next_send_time + interval).max(now);
             }
             self.changes.send_if_modified(|published| std::mem::replace(published, changes) != changes);
-            std::thread::sleep(next_beat.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_SLEEP));
+            std::thread::sleep(next_send_time.saturating_sub(clock::time_since_boot()).min(interval).min(MAX_SLEEP));
         }
     }
 
@@ -229,15 +235,17 @@ impl HeartbeatWorker {
             let Some(new_sockets) = state.new_sockets.take() else { return };
             (state.links.clone(), new_sockets)
         };
-        let mut available: Vec<UdpSocket> = std::mem::take(&mut self.sockets).into_iter().chain(new_sockets).collect();
+        let mut available_sockets: Vec<UdpSocket> =
+            std::mem::take(&mut self.sockets).into_iter().chain(new_sockets).collect();
         for link in links {
-            let index = available.iter().position(|socket| socket.local_addr().is_ok_and(|address| address == link));
-            self.sockets.extend(index.map(|index| available.swap_remove(index)));
+            let index =
+                available_sockets.iter().position(|socket| socket.local_addr().is_ok_and(|address| address == link));
+            self.sockets.extend(index.map(|index| available_sockets.swap_remove(index)));
         }
     }
 
-    /// Processes all datagrams that have arrived, then publishes the time. Returns the heartbeat interval and the
-    /// change count of the table.
+    /// Processes all datagrams that have arrived, then publishes the time of the new snapshot. Returns the heartbeat
+    /// interval and the change count of the table.
     fn receive_all(&self) -> (Duration, u64) {
         let previous_read_time = {
             let mut state = self.shared.lock();
@@ -246,19 +254,19 @@ impl HeartbeatWorker {
         };
         // One byte longer than a valid datagram, so that a longer one is detected instead of cut to a valid length.
         let mut buffer = [0; MAX_DATAGRAM_BYTES + 1];
-        let mut control = nix::cmsg_space!(TimeSpec);
+        let mut control_buffer = nix::cmsg_space!(TimeSpec);
         for socket in &self.sockets {
             for _ in 0..MAX_DATAGRAMS_PER_READ {
                 // Any error other than "no data" reports a problem with a datagram that was sent earlier. The next read
                 // succeeds.
-                let Ok((length, age)) = receive(socket, &mut buffer, &mut control) else { break };
-                let beat = self.codec.decode(&buffer[..length]);
+                let Ok((length, age)) = receive(socket, &mut buffer, &mut control_buffer) else { break };
+                let heartbeat = self.codec.decode(&buffer[..length]);
                 let mut state = self.shared.lock();
-                // If the wall clock was changed, the waiting time is wrong. But a beat that was not there at the last
-                // reading must have arrived after it.
+                // `age` comes from the wall clock, and is wrong if that clock was set meanwhile. The heartbeat cannot
+                // have arrived before the previous read, so use that as the lower bound.
                 let now = clock::time_since_boot();
                 let arrived_at = now.saturating_sub(age).max(previous_read_time);
-                if let Err(reason) = beat.and_then(|beat| state.table.accept(&beat, arrived_at)) {
+                if let Err(reason) = heartbeat.and_then(|heartbeat| state.table.accept(&heartbeat, arrived_at)) {
                     state.table.count_refused(reason);
                 }
             }
@@ -277,7 +285,7 @@ impl HeartbeatWorker {
             let log_progress = state.table.log_progress_at(now, clock::wall_ms());
             (state.table.next_seq(now), log_progress, state.table.heard_entries(), state.peers.clone())
         };
-        let mut beat = Heartbeat {
+        let mut heartbeat = Heartbeat {
             from: self.local_node.clone(),
             incarnation: self.incarnation.clone(),
             seq,
@@ -287,15 +295,15 @@ impl HeartbeatWorker {
         };
         let mut entries_written = 0;
         for (link, socket) in (0u8..).zip(&self.sockets) {
-            beat.link = link;
-            let (datagram, count) = self.codec.encode(&beat);
+            heartbeat.link = link;
+            let (datagram, count) = self.codec.encode(&heartbeat);
             entries_written = count;
             for peer in peers.values() {
                 for (_, address) in
                     peer.link_addresses().into_iter().filter(|(address_link, _)| *address_link == usize::from(link))
                 {
-                    // Ignore errors: for the peer, a beat that was not sent is the same as a lost one, and heartbeats
-                    // exist to detect that.
+                    // Ignore send errors. To the peer, an unsent heartbeat looks like a lost one, and it detects the
+                    // broken link that way.
                     let _lost = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
                 }
             }
@@ -309,9 +317,9 @@ fn socket_addresses(links: &[IpAddr], port: u16) -> Vec<SocketAddr> {
 }
 
 /// Receives one datagram. Returns its length, and how long ago it arrived.
-fn receive(socket: &UdpSocket, buffer: &mut [u8], control: &mut [u8]) -> nix::Result<(usize, Duration)> {
+fn receive(socket: &UdpSocket, buffer: &mut [u8], control_buffer: &mut [u8]) -> nix::Result<(usize, Duration)> {
     let mut parts = [IoSliceMut::new(buffer)];
-    let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(control), MsgFlags::MSG_DONTWAIT)?;
+    let message = recvmsg::<()>(socket.as_raw_fd(), &mut parts, Some(control_buffer), MsgFlags::MSG_DONTWAIT)?;
     let timestamp = message.cmsgs()?.find_map(|part| match part {
         ControlMessageOwned::ScmTimestampns(received_at) => Some(received_at),
         _ => None,

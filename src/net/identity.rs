@@ -4,9 +4,9 @@
 //!
 //! Invariants: the directory is complete or absent (written under another name, then renamed). Keys that group or
 //! others can read are refused. Every node receives the CA's key when it joins, so that any node can admit a new one
-//! while others are down. This cannot be limited to voters, because git names the voters only after the join. So
-//! whoever steals a node's disk can create members. Deliberately absent: membership. Having an identity does not prove
-//! that this node is still a member of the cluster.
+//! while others are down. The key cannot be limited to voters, because a node gets its role from the manifests only
+//! after it has joined. So whoever steals a node's disk can create members. Deliberately absent: membership. Having an
+//! identity does not prove that this node is still a member of the cluster.
 
 use super::certificate::{self, KeyAndCertificate};
 use super::{JoinGrant, JoinKey, NetError};
@@ -20,11 +20,11 @@ use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-/// The version of the files. Other versions are refused.
+/// The format version of the identity files. Other versions are refused.
 const FORMAT_VERSION: u32 = 1;
 const DIR_MODE: u32 = 0o700;
 const FILE_MODE: u32 = 0o600;
-/// The most that is read of an identity file. Valid files are shorter.
+/// The maximum number of bytes that are read from an identity file. Valid files are shorter.
 const MAX_FILE_BYTES: u64 = 64 * 1024;
 
 /// The credentials of a member. `Debug` shows no secrets.
@@ -76,7 +76,7 @@ impl NodeIdentity {
         Ok(identity)
     }
 
-    /// Stores the identity that a join granted.
+    /// Stores the identity that this node received when it joined a cluster.
     ///
     /// Fails with [`NetError::OtherCluster`] or [`NetError::IdentityExists`] if the data directory already belongs to a
     /// cluster.
@@ -143,7 +143,7 @@ impl NodeIdentity {
         certificate::sign_request(&self.ca_certificate_pem, ca_key, node, csr_pem, now_ms)
     }
 
-    /// The CA's key, which a joining node receives in its grant.
+    /// The private key of the cluster's CA, as PEM. It is passed on to each node that joins.
     pub fn ca_key_pem(&self) -> Option<&str> {
         self.ca_key_pem.as_deref()
     }
@@ -313,7 +313,7 @@ fn pem_error(error: rustls::pki_types::pem::Error) -> NetError {
     NetError::Certificate(error.to_string())
 }
 
-/// A converter for `map_err` that adds the path to an I/O error.
+/// Returns a closure for `map_err` that adds the path to an I/O error.
 fn file_error(path: &Path) -> impl FnOnce(std::io::Error) -> NetError {
     move |source| NetError::File { path: path.to_owned(), source }
 }

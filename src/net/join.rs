@@ -1,4 +1,5 @@
-//! The client side of a join: the messages, the new node's key, and its HTTP client.
+//! The client side of `hafen join`, which adds a machine to a cluster: the messages, the new node's key, and its HTTP
+//! client.
 //!
 //! Input → output: a [`JoinToken`] → [`PinnedClient`] → POST of a [`JoinRequest`] → [`JoinGrant`] →
 //! [`crate::NodeIdentity::store_joined`].
@@ -38,18 +39,19 @@ pub struct JoinGrant {
     pub cluster_id: String,
     pub cluster_name: String,
     pub ca_certificate_pem: String,
-    /// The CA's key, with which the new node can admit further nodes. Every node receives it, because git names the
-    /// voters only later. None if the answering node does not have it.
+    /// The CA's key, with which the new node can admit further nodes. Every node receives it, because a node gets its
+    /// role from the manifests only after it has joined. None if the answering node does not have it.
     pub ca_key_pem: Option<String>,
     pub certificate_pem: String,
     pub heartbeat_key: [u8; 32],
-    /// The generation of the cluster's log. Every `hafen recover` raises it.
+    /// A counter that increases whenever `hafen recover` rebuilds the cluster's log after a lost quorum.
     #[serde(default)]
     pub generation: u64,
-    /// The number of this machine, which its boot ids contain.
+    /// A serial number that the cluster gives the joining machine, and that becomes part of its boot ids. A replacement
+    /// machine with the same node name gets a higher number, so the old one is refused if it returns.
     #[serde(default)]
     pub machine: u64,
-    /// What happened to an earlier machine or join of this name, for people.
+    /// If the node name was in use before: a message for the operator that says why the name is free again.
     #[serde(default)]
     #[serde(rename = "earlier")]
     pub predecessor_note: Option<String>,
@@ -80,8 +82,8 @@ impl JoinKey {
     }
 }
 
-/// A client that trusts every server of the cluster in the token, whatever the server's name or address, and no other
-/// server.
+/// An HTTPS client that pins the CA whose fingerprint is in the join token. It accepts any server certificate of that
+/// CA, whatever its name.
 pub struct PinnedClient {
     addresses: Vec<std::net::SocketAddr>,
     client: reqwest::Client,
@@ -101,9 +103,12 @@ impl PinnedClient {
 
     /// Posts `body` as JSON to the first address of the token that accepts a connection, and reads JSON.
     ///
-    /// `timeout` applies to each address. [`NetError::Join`]: no server received the request.
-    /// [`NetError::OutcomeUnknown`]: the token may be used up. [`NetError::Status`]: the server refused, and the body
-    /// contains the reason.
+    /// `timeout` applies to each address.
+    ///
+    /// # Errors
+    ///
+    /// [`NetError::Join`] if no server received the request. [`NetError::OutcomeUnknown`] if a server may have received
+    /// it, so the token may be used up. [`NetError::Status`] if the server refused it; the body contains the reason.
     pub async fn post_json<B: Serialize, R: DeserializeOwned>(
         &self,
         path: &str,

@@ -1,8 +1,8 @@
 //! Identities of nodes, and the connections between them.
 //!
-//! Answers: is this peer a member of the cluster (identity, TLS); how does a request reach a node that has several
-//! links (peers); which nodes have this node and the others heard, and when (heartbeats); how does a new node prove
-//! that it may join (tokens).
+//! [`identity`] and [`tls`] prove that a peer belongs to the cluster. [`peers`] sends requests to a node over any of
+//! its links. [`heartbeat`] tracks which nodes were heard, and when. [`token`] and [`join`] let a new node prove that
+//! it may join.
 //!
 //! Invariants: this node sends nothing to a peer of another cluster, and accepts nothing from one. A certificate proves
 //! *which node* a peer is. Whether that node still has any rights is decided by the routes, which look it up in the

@@ -1,13 +1,16 @@
 //! The HTTPS listener: accepts connections, does the TLS handshake, and passes requests with the peer's certificate to
 //! a router.
 //!
-//! Input → output: a bound listener, TLS settings, a router → requests in it, each with a [`PeerCert`] extension.
+//! Input → output: a bound TCP listener, TLS settings and a router → requests for the router, each with a [`PeerCert`]
+//! extension.
 //!
-//! Invariants: a connection that makes no progress in its handshake is closed after [`HANDSHAKE_TIMEOUT`], or earlier
-//! if too many newer ones are in their handshake, so it blocks no other connection. A client without a certificate is
-//! anonymous. Anonymous clients share [`MAX_ANONYMOUS_CONNECTIONS`] slots and members have their own slots, so members
-//! are never displaced. An anonymous client loses its slot when its connection has no request in progress. After a
-//! failed accept the listener tries again; it does not end. Deliberately absent: authorisation.
+//! A stalled handshake blocks no other connection. It is closed after [`HANDSHAKE_TIMEOUT`], or earlier if too many
+//! newer handshakes are running.
+//!
+//! A client without a certificate is anonymous. Anonymous clients share [`MAX_ANONYMOUS_CONNECTIONS`] slots, and an
+//! idle one loses its slot. Cluster members have separate slots, so they are never displaced.
+//!
+//! After a failed accept the listener tries again. It does no authorisation; the routes do that.
 
 use super::certificate;
 use axum::Router;
@@ -31,27 +34,29 @@ use tokio_util::task::TaskTracker;
 use tower::ServiceExt;
 use tracing::{debug, warn};
 
-/// A handshake takes two round trips and a signature. Even a busy small machine finishes it in this time.
+/// The time limit for a TLS handshake. That takes two round trips and a signature, so even a small, busy machine
+/// finishes in time.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many handshakes may run at a time. One more closes the oldest. A member finishes its handshake within
-/// milliseconds, so to lock it out, anonymous clients must open this many connections within that time; keeping many
-/// open is not enough.
+/// The maximum number of concurrent TLS handshakes. A further connection closes the oldest handshake. A member needs
+/// only milliseconds for its handshake, so an attacker would have to open this many new connections in that time to
+/// lock it out.
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;
-/// How many requests one anonymous connection may have open. Further ones wait in the client. With the next two limits
-/// and bodies of 64 KiB, a connection holds 384 KiB of requests at most, and all anonymous clients together 96 MiB.
+/// The maximum number of concurrent requests on a connection without a client certificate. Further requests wait in the
+/// client. With the limits on buffers, headers and bodies, one such connection holds at most 384 KiB, and all of them
+/// together 96 MiB.
 const MAX_ANONYMOUS_STREAMS: u32 = 4;
-/// The most bytes that an anonymous connection may have sent and no route has read yet.
+/// The maximum number of received but unread bytes on a connection without a client certificate.
 const ANONYMOUS_BUFFER_BYTES: u32 = 64 * 1024;
-/// The most bytes of headers in an anonymous request over HTTP/2.
+/// The maximum size of the headers of an HTTP/2 request from a client without a certificate.
 const MAX_ANONYMOUS_HEADER_BYTES: u32 = 16 * 1024;
-/// How long an anonymous connection may be without a request, at its beginning and later. Others need its slot, and a
-/// client that returns can open a new connection.
+/// How long a connection without a client certificate may be idle before it is closed. This frees its slot for other
+/// clients.
 pub const ANONYMOUS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long an anonymous connection may go without any request ending or beginning while at least one is in progress.
-/// Enough for the largest answer over a slow link. Answers that are meant to last longer carry the extension
-/// [`EndlessResponse`].
+/// The time limit for responses on a connection without a client certificate. The connection is closed if no request
+/// begins or ends for this long. That is enough for the largest response over a slow link. Streams are exempt if they
+/// carry [`EndlessResponse`].
 pub const ANONYMOUS_RESPONSE_TIMEOUT: Duration = Duration::from_secs(300);
 /// The limit of connections from members: 64 nodes with a few links and connections each.
 pub const MAX_MEMBER_CONNECTIONS: usize = 1024;
@@ -71,8 +76,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(2);
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerCert(pub Option<Arc<Vec<String>>>);
 
-/// An extension of an answer that continues until the client disconnects. It allows an anonymous connection to last as
-/// long. Use it only for clients that have proved their right to ask.
+/// A response extension that marks a stream which runs until the client disconnects. It exempts the connection from the
+/// time-outs for anonymous clients. Use it only for authenticated callers.
 #[derive(Debug, Clone, Copy)]
 pub struct EndlessResponse;
 
@@ -109,7 +114,8 @@ pub(super) async fn serve_with_limits(
     };
     let acceptor = TlsAcceptor::from(tls);
     let connections = TaskTracker::new();
-    // The oldest comes first. A cancelled token means that the handshake has ended or was displaced.
+    // One cancellation token for each running TLS handshake, the oldest first. A cancelled token means that the
+    // handshake has ended or was displaced.
     let mut handshakes: VecDeque<CancellationToken> = VecDeque::new();
     loop {
         let accepted = tokio::select! {
@@ -137,15 +143,15 @@ pub(super) async fn serve_with_limits(
         let router = router.clone();
         let shutdown = shutdown.clone();
         connections.spawn(async move {
-            let established = tokio::select! {
-                established = accept_tls(stream, address, &acceptor, &slots) => established,
+            let tls_connection = tokio::select! {
+                tls_connection = accept_tls(stream, address, &acceptor, &slots) => tls_connection,
                 () = handshake.cancelled() => {
                     debug!(%address, "cut off a TLS handshake: too many are open");
                     None
                 }
             };
             handshake.cancel();
-            if let Some((stream, peer, slot)) = established {
+            if let Some((stream, peer, slot)) = tls_connection {
                 serve_connection(stream, address, peer, router, shutdown, limits).await;
                 drop(slot);
             }
@@ -258,11 +264,12 @@ async fn serve_connection(
 #[derive(Debug, Clone, Copy, Default)]
 struct ConnectionLoad {
     requests: usize,
-    /// How many of them have an [`EndlessResponse`] answer.
+    /// How many of the `requests` are streams that carry [`EndlessResponse`].
     endless_requests: usize,
 }
 
-/// Returns when a connection has had no request, or no request that began or ended, for too long.
+/// Returns when a connection has been idle for `idle_timeout`, or when none of its open requests has finished and none
+/// has begun for `response_timeout`.
 async fn wait_until_inactive(mut load: watch::Receiver<ConnectionLoad>, limits: ListenerLimits) {
     loop {
         let ConnectionLoad { requests, endless_requests } = *load.borrow_and_update();
@@ -308,7 +315,7 @@ impl Drop for RequestGuard {
     }
 }
 
-/// The body of an answer. Its request counts as in progress until the body is sent completely or dropped.
+/// A response body whose request counts as in progress until the body is sent completely or dropped.
 struct GuardedBody {
     body: Body,
     _request_guard: RequestGuard,

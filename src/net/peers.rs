@@ -1,4 +1,4 @@
-//! Requests to other nodes, over any of their links that works.
+//! Sends requests to other nodes, and fails over between their network links.
 //!
 //! Input → output: the addresses of the peers ([`PeerClients::set_peers`]), the state of their links
 //! ([`PeerClients::set_link_state`]) → [`PeerClients::post`].
@@ -6,7 +6,7 @@
 //! A *link* is one network: this node reaches address `i` of a peer from its own address `i`. Each (peer, link) has its
 //! own client with a persistent HTTP/2 connection. A request takes the first link that is believed up and did not fail
 //! recently. It moves to the next link when the connection fails. If the caller says that the request may be repeated,
-//! it also moves on when there is no answer within this link's share of the time.
+//! it also moves on when a link does not answer in time; the time-out is then divided among the links.
 //!
 //! Invariants: [`NetError::NotSent`] is returned only if no attempt can have reached the peer. A request that may not
 //! be repeated is sent at most once. The peer must show the certificate of the intended node, whatever its address.
@@ -23,13 +23,14 @@ use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// A TCP and TLS connection on a LAN takes milliseconds. After this time the next link is tried.
+/// The time limit for connecting over one link, after which the next link is tried. On a LAN, TCP and TLS take
+/// milliseconds.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a link is avoided after a failure. By then, heartbeats have shown whether it is down.
 const FAILED_LINK_BACKOFF: Duration = Duration::from_secs(1);
 /// How often idle connections are pinged, so that a request rarely uses one whose other end is gone.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long to wait for the answer to such a ping.
+/// How long to wait for the answer to an HTTP/2 keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The maximum length of an answer; a longer one is an error. The longest answers are chunks of a snapshot.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
@@ -39,11 +40,12 @@ pub const MAX_ERROR_BODY_BYTES: usize = 64 << 10;
 /// The addresses and the port of a peer.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PeerAddr {
-    /// One per link; the first is link 0.
+    /// The IP addresses of the peer, one per link. The first is link 0.
     pub addresses: Vec<IpAddr>,
     /// The port for HTTPS (TCP) and heartbeats (UDP).
     pub port: u16,
-    /// Further lists of this kind. While the addresses of a node change, it may listen on the old or the new ones.
+    /// Other address lists of the peer, each with one address per link. While a node's addresses are being changed, it
+    /// may listen on the old or the new ones.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "also")]
     pub alternate_addresses: Vec<Vec<IpAddr>>,
@@ -54,7 +56,8 @@ impl PeerAddr {
         Self { addresses, port, alternate_addresses: Vec::new() }
     }
 
-    /// All addresses once, each with its link. Those in `addresses` come first.
+    /// All distinct addresses of the peer, each with the number of its link. Those in `addresses` come before the
+    /// alternate ones.
     pub fn link_addresses(&self) -> Vec<(usize, IpAddr)> {
         let mut addresses: Vec<(usize, IpAddr)> = self.addresses.iter().copied().enumerate().collect();
         for link_address in self.alternate_addresses.iter().flat_map(|list| list.iter().copied().enumerate()) {
@@ -69,7 +72,8 @@ impl PeerAddr {
 /// Whether a request may be executed twice.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RequestRetry {
-    /// A second execution changes nothing. If one link gives no answer, the request is sent over the next one.
+    /// Executing the request twice is harmless. If one link gives no answer, the request is sent again over the next
+    /// one.
     Idempotent,
     /// The request is sent at most once.
     Never,
@@ -104,7 +108,8 @@ impl LinkClient {
 }
 
 impl PeerClients {
-    /// `local_addresses`: this node's addresses, link 0 first. A link without one uses any local address.
+    /// Creates the clients, without any peers yet. `local_addresses` are this node's addresses, link 0 first. A link
+    /// that has no entry there connects from any local address.
     pub fn new(identity: &NodeIdentity, local_addresses: Vec<IpAddr>) -> Result<Self, NetError> {
         let tls = tls::client_config(identity)?;
         Ok(Self(Arc::new(PeerClientsInner {
@@ -124,7 +129,7 @@ impl PeerClients {
 
     /// Replaces the table of peers. Connections to peers whose addresses did not change stay open.
     pub fn set_peers(&self, peers: BTreeMap<NodeId, PeerAddr>) -> Result<(), NetError> {
-        let mut added = BTreeMap::new();
+        let mut new_peers = BTreeMap::new();
         for (node, address) in &peers {
             if self.read_table().get(node).is_some_and(|peer| &peer.address == address) {
                 continue;
@@ -134,11 +139,11 @@ impl PeerClients {
                 let client = self.0.build_client(node, address, index)?;
                 links.push(LinkClient { client, state: LinkState::Up, failed_at: None });
             }
-            added.insert(node.clone(), PeerLinks { address: address.clone(), links });
+            new_peers.insert(node.clone(), PeerLinks { address: address.clone(), links });
         }
         let mut table = self.write_table();
         table.retain(|node, _| peers.contains_key(node));
-        table.extend(added);
+        table.extend(new_peers);
         Ok(())
     }
 
@@ -257,8 +262,8 @@ impl PeerClients {
         Err(worst_error)
     }
 
-    /// The port and the links of a peer. Links that are up come first, then those without a recent failure, then the
-    /// lower number.
+    /// The port of a peer, and its links in the order in which to try them. Links that are up come first. Ties go to
+    /// links without a recent failure, and then to the lower link number.
     fn links_by_preference(&self, node: &NodeId) -> Option<(u16, Vec<(usize, reqwest::Client)>)> {
         let now = clock::time_since_boot();
         let table = self.read_table();
@@ -287,14 +292,15 @@ impl PeerClients {
 impl PeerClientsInner {
     fn build_client(&self, node: &NodeId, peer: &PeerAddr, link: usize) -> Result<reqwest::Client, NetError> {
         let link_address = peer.link_addresses().get(link).copied();
-        let (local_index, remote) =
+        let (local_index, remote_address) =
             link_address.ok_or_else(|| NetError::Tls(format!("`{node}` has no link {link}")))?;
-        let local = self.local_addresses.read().unwrap_or_else(PoisonError::into_inner).get(local_index).copied();
-        let local = local.filter(|local| local.is_ipv4() == remote.is_ipv4());
+        let local_address =
+            self.local_addresses.read().unwrap_or_else(PoisonError::into_inner).get(local_index).copied();
+        let local_address = local_address.filter(|local_address| local_address.is_ipv4() == remote_address.is_ipv4());
         reqwest::Client::builder()
             .tls_backend_preconfigured(self.tls.clone())
-            .resolve(&certificate::server_name(node), SocketAddr::new(remote, peer.port))
-            .local_address(local)
+            .resolve(&certificate::server_name(node), SocketAddr::new(remote_address, peer.port))
+            .local_address(local_address)
             .no_proxy()
             .redirect(reqwest::redirect::Policy::none())
             .connect_timeout(CONNECT_TIMEOUT)

@@ -25,7 +25,8 @@ use std::sync::Arc;
 
 const TLS_VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
 
-/// The server side of a member: HTTP/2 or HTTP/1.1. A client may omit its certificate, but an invalid one is refused.
+/// The TLS server settings of a cluster member, for HTTP/2 and HTTP/1.1. A client may omit its certificate, but an
+/// invalid one is refused.
 pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetError> {
     let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider())
         .allow_unauthenticated()
@@ -41,7 +42,7 @@ pub fn server_config(identity: &NodeIdentity) -> Result<Arc<ServerConfig>, NetEr
     Ok(Arc::new(config))
 }
 
-/// The client side of a member: HTTP/2, with this node's certificate.
+/// The TLS client settings for requests to other members: HTTP/2, with this node's certificate.
 pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> {
     let verifier = WebPkiServerVerifier::builder_with_provider(Arc::new(root_store(identity)?), crypto_provider());
     let verifier = Arc::new(NoExpiryServerVerifier(verifier.build().map_err(tls_error)?));
@@ -56,7 +57,8 @@ pub fn client_config(identity: &NodeIdentity) -> Result<ClientConfig, NetError> 
     Ok(config)
 }
 
-/// The client side of a joining node, or of a person with a token. It knows only the fingerprint of the CA.
+/// The TLS client settings for a joining node, or for a user with a token. The server is verified only by the
+/// fingerprint of the cluster's CA.
 pub fn pinned_client_config(ca_fingerprint: Digest) -> Result<ClientConfig, NetError> {
     let provider = crypto_provider();
     let algorithms = provider.signature_verification_algorithms;

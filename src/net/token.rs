@@ -1,6 +1,6 @@
-//! One-time join tokens: the text that `hafen token` prints, and the record that the cluster keeps.
+//! One-time join tokens: the string that `hafen token` prints, and the record that the cluster keeps.
 //!
-//! Input → output: a text ↔ [`JoinToken`]; a record, a secret and the time → [`check`].
+//! [`JoinToken`] converts to and from that string. [`check`] verifies a token's secret against the cluster's record.
 //!
 //! Invariants: the cluster stores only a hash of the secret, so nobody can join with the content of the log or a
 //! snapshot. A token works once: the command that accepts it also marks it as used. A secret has 256 bits and cannot be
@@ -17,7 +17,7 @@ use std::str::FromStr;
 
 /// The prefix of every token. Its number is the version of the format.
 const TOKEN_PREFIX: &str = "hafen1.";
-/// The maximum length of a token; a longer text is not decoded. A token with 64 addresses is shorter.
+/// The maximum length of a token; a longer string is not decoded. A token with 64 addresses is shorter.
 const MAX_TOKEN_CHARS: usize = 4096;
 
 /// The content of a token: addresses of members, the CA to trust, and the secret. `Debug` does not show the secret.
@@ -57,7 +57,7 @@ pub struct TokenRecord {
     pub id: TokenId,
     pub secret_hash: Digest,
     pub role: TokenRole,
-    /// The agreed time at which the token expires, in ms since 1970.
+    /// When the token expires, in ms since 1970 by the cluster-wide clock in the Raft log.
     pub expires_ms: u64,
     pub used: bool,
 }
@@ -90,7 +90,7 @@ pub fn create(
     Ok((JoinToken { addresses, ca_fingerprint, id, secret }, record))
 }
 
-/// 256 random bits, as text that fits into a link and a cookie.
+/// Generates a secret of 256 random bits, in URL-safe base64 so that it can be used in a link or a cookie.
 pub fn new_secret() -> Result<String, NetError> {
     random_bytes::<32>().map(|bytes| URL_SAFE_NO_PAD.encode(bytes))
 }
@@ -142,7 +142,8 @@ impl std::fmt::Debug for JoinToken {
 }
 
 impl JoinToken {
-    /// The text that the operator copies. It contains the secret: show it once, and never log it.
+    /// Encodes the token as the string that the operator copies. It contains the secret: show it once, and never log
+    /// it.
     pub fn to_text(&self) -> Result<String, NetError> {
         let bytes = postcard::to_stdvec(self)
             .map_err(|_| NetError::Token { text: self.id.to_string(), reason: "it cannot be encoded" })?;

@@ -1,6 +1,6 @@
 //! Turns `hafen ack` into a command. Pure.
 
-use super::{PreparedOperation, primitives, resolve_node, resolve_resource};
+use super::{PreparedOperation, member_resources, resolve_node, resolve_resource};
 use crate::compat::names_in_alarm;
 use crate::error::ApiError;
 use crate::types::WaitFor;
@@ -38,7 +38,8 @@ pub(super) fn acknowledge(
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
-/// The name of a node, or the names of a resource and of its members.
+/// The names to look for in alarms. For a node this is its name. For a resource, group or clone it is its name and
+/// those of its members.
 fn names_of_subject(state: &State, subject: &str) -> Result<BTreeSet<String>, ApiError> {
     let mut names = BTreeSet::from([subject.to_owned()]);
     if resolve_node(state, subject).is_ok() {
@@ -46,6 +47,6 @@ fn names_of_subject(state: &State, subject: &str) -> Result<BTreeSet<String>, Ap
     }
     let resource = resolve_resource(state, subject)
         .map_err(|error| ApiError { message: format!("no node or resource `{subject}`"), ..error })?;
-    names.extend(primitives(state, &resource).iter().map(ToString::to_string));
+    names.extend(member_resources(state, &resource).iter().map(ToString::to_string));
     Ok(names)
 }

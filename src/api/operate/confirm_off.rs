@@ -1,12 +1,13 @@
-//! Decides whether an operator may state that a node is off. The answer is no while any node still hears it.
+//! Checks `hafen fence confirm`, with which an operator states that a node is off. The statement is refused while any
+//! node still receives heartbeats from that node.
 //!
-//! Input → output: when this node heard the others, and what they report about each other ([`HeartbeatContacts`]) →
-//! yes; or which node heard the boot, and how long ago. Pure.
+//! Input → output: the heartbeats that this node and its peers have received ([`HeartbeatContacts`]) → success, or an
+//! error that says which node last heard the allegedly dead node. Pure.
 //!
-//! A suspect node is not always silent. A failed stop, an operator's request to fence it, or a contradiction makes a
-//! node suspect while it still sends heartbeats. The log contains no heartbeats, so the node that receives the
-//! statement checks its own contacts. Missing knowledge counts as "heard": if this node has just begun to listen, or if
-//! no recent report of the leader has arrived.
+//! A suspect node may still send heartbeats: a failed stop or an operator's request to fence it also makes it suspect.
+//! The log contains no heartbeats, so the node that handles the request checks its own heartbeat table. If it lacks
+//! information, it refuses. That happens when it has only just begun to listen, or when it has no recent report from
+//! the leader.
 
 use super::{PreparedOperation, resolve_node};
 use crate::error::{ApiError, ErrorCode};
@@ -16,7 +17,8 @@ use hafen_net::HeartbeatContacts;
 use hafen_state::{Command, State};
 use std::time::Duration;
 
-/// Turns the statement into a command. If the operator names a boot, it must be the current one.
+/// Turns an operator's statement that `node` is off into a command. If `requested_boot` is given, it must be the id of
+/// the node's current boot.
 pub(super) fn prepare(
     state: &State,
     node: &str,
@@ -56,8 +58,8 @@ pub fn refuse_if_heard(
     if *node == contacts.local_node {
         return Err(ApiError::new(ErrorCode::Unsafe, format!("{node} itself was asked, and answers: it is not off")));
     }
-    // After `hafen recover` this node no longer listens for the nodes that were left behind. For those nodes only the
-    // operator's statement is available.
+    // After `hafen recover` this node no longer expects heartbeats from the nodes that the recovery excluded. There is
+    // nothing to check for them, so trust the operator.
     let Some(silence) = contacts.silent_for(node, boot) else { return Ok(()) };
     if let Some((heard_by, ago)) = last_heard(contacts, node, boot)
         && ago < required_silence
@@ -91,7 +93,8 @@ fn retry_later_error(message: String) -> ApiError {
     ApiError::new(ErrorCode::Unsafe, message).hint("try again in a moment")
 }
 
-/// The node that heard this boot last, and how long ago. It is this node or a peer that reported it.
+/// The node that most recently received a heartbeat from `boot` of `node`, and how long ago. This may be the local node
+/// or a peer that reported the heartbeat.
 fn last_heard<'a>(contacts: &'a HeartbeatContacts, node: &NodeId, boot: &BootId) -> Option<(&'a NodeId, Duration)> {
     let mut observations = Vec::new();
     for (peer, contact) in &contacts.peers {

@@ -7,8 +7,9 @@ use hafen_model::{DiskId, NodeId, duration};
 use hafen_state::{Command, DiskCommand, DiskDecision, DiskRecord, State};
 use std::time::Duration;
 
-/// Destroys or adopts a disk, or accepts one of its copies.
-pub(super) fn decide(
+/// Prepares the command that destroys a guest's disk, adopts an existing disk, or declares one disk replica to be the
+/// valid one.
+pub(super) fn prepare_decision(
     state: &State,
     request: &OperateRequest,
     disk: &str,
@@ -34,12 +35,12 @@ pub(super) fn decide(
         }
     };
     let commands = vec![Command::Disk(DiskCommand::Order { disk: disk.into(), by: by.to_owned(), order: decision })];
-    // Try the command, so that a dry run is refused like the real one.
+    // Apply the command to a copy of the state, so that a dry run fails with the same refusal as a real run.
     state_after(state, &commands)?;
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
-/// Which writes the copy on a node lacks.
+/// Describes for the operator which writes the disk replica on `node` has missed.
 fn describe_data_loss(record: &DiskRecord, node: &NodeId, now_ms: u64) -> String {
     let Some(behind) = record.behind.get(node) else { return "it lacks what only the other copy has".to_owned() };
     let age = Duration::from_secs(now_ms.saturating_sub(behind.since_ms) / 1_000);

@@ -1,8 +1,8 @@
-//! The answer to `hafen fence check`: could this node use the fencing devices of the others now?
+//! Builds the result of `hafen fence check`: can this node use the fencing devices of the other nodes right now?
 //!
-//! Input → output: the state, a request, and the devices' answers so far → one row for each device and each node behind
-//! it. `reconcile` makes the checks, just as it does on schedule. An answer counts only if its check began after the
-//! request: somebody may have corrected a password a moment ago. Pure.
+//! Input → output: the state, a request, and the results of the device checks so far → one row for each pair of a
+//! device and a node that it fences. The `reconcile` crate runs the checks. A result counts only if its check began
+//! after the request, because somebody may have corrected a password a moment ago. Pure.
 
 use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};
@@ -12,15 +12,16 @@ use hafen_state::node_local::DeviceAnswers;
 use hafen_state::{DeviceVerdict, State};
 use std::collections::BTreeSet;
 
-/// The answers of the devices.
+/// The results that the checks of the fencing devices have produced so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceCheckProgress {
     pub devices: Vec<DeviceAnswerView>,
-    /// Whether a device has yet to answer.
+    /// Whether the check of at least one device has not finished yet.
     pub is_pending: bool,
 }
 
-/// Collects the answers whose checks began at `since_ms` or later. Refuses a request that no answer can follow.
+/// Collects the results of the device checks that began at `since_ms` or later. Fails if there is no device that this
+/// node could check.
 pub fn collect_answers(
     state: &State,
     this_node: &NodeId,

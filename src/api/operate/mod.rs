@@ -2,7 +2,7 @@
 //!
 //! Input → output: the state and an [`OperateRequest`] → the commands, the condition to wait for, and a line of text
 //! for the operator; or a refusal. `State::apply` decides whether a command is *allowed*. This module only refuses
-//! requests that the operator would regret or that would never take effect. `force` overrides these refusals.
+//! requests that would have no effect or would do harm. `force` overrides these refusals.
 //!
 //! It is pure, and imports neither `report` nor `transport`.
 
@@ -25,12 +25,12 @@ use crate::error::ApiError;
 use crate::types::{OperateRequest, Operation, WaitFor};
 use hafen_model::{LogIndex, ResourceId};
 use hafen_state::{Command, DiskDecision, Entry, Refusal, State};
-use names::{primitives, resolve_node, scope_of, target_spec};
+use names::{member_resources, resolve_node, resolve_override_scope, target_spec};
 use overrides::OverrideRequest;
 use preflight::preflight;
 use replicas::ReplicaSelection;
 
-/// An operation, ready to be proposed.
+/// A validated operation, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedOperation {
     pub commands: Vec<Command>,
@@ -57,7 +57,7 @@ pub fn prepare(state: &State, request: &OperateRequest, by: &str) -> Result<Prep
     let mut prepared = build_commands(state, request, by)?;
     let prediction = preflight(state, &request.operation, &prepared.commands, request.force)?;
     match &mut prepared.wait_for {
-        // For a clone, only one copy moves to the node, so wait only for that copy.
+        // For a clone, only one replica moves to the node, so wait only for that replica.
         WaitFor::RunsOn { instances, .. } | WaitFor::PromotedOn { instances, .. }
             if !prediction.instances.is_empty() =>
         {
@@ -81,10 +81,10 @@ fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<P
         Operation::Stop { resource } => overrides.stop(resource),
         Operation::Start { resource } => overrides.start(resource),
         Operation::Maintenance { node, resource } => {
-            Ok(overrides.begin_maintenance(scope_of(state, node.as_deref(), resource.as_deref())?))
+            Ok(overrides.begin_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?))
         }
         Operation::EndMaintenance { node, resource } => {
-            overrides.end_maintenance(scope_of(state, node.as_deref(), resource.as_deref())?)
+            overrides.end_maintenance(resolve_override_scope(state, node.as_deref(), resource.as_deref())?)
         }
         Operation::Suspend => Ok(overrides.suspend()),
         Operation::Resume => overrides.resume(),
@@ -99,10 +99,10 @@ fn build_commands(state: &State, request: &OperateRequest, by: &str) -> Result<P
         Operation::Rejoin { resource, node } => {
             Ok(ReplicaSelection::resolve(state, resource, node)?.rejoin(request, by))
         }
-        Operation::DestroyDisk { disk } => disks::decide(state, request, disk, DiskDecision::Destroy, by),
-        Operation::AdoptDisk { disk } => disks::decide(state, request, disk, DiskDecision::Adopt, by),
+        Operation::DestroyDisk { disk } => disks::prepare_decision(state, request, disk, DiskDecision::Destroy, by),
+        Operation::AdoptDisk { disk } => disks::prepare_decision(state, request, disk, DiskDecision::Adopt, by),
         Operation::AcceptDisk { disk, node } => {
-            disks::decide(state, request, disk, DiskDecision::Accept(resolve_node(state, node)?), by)
+            disks::prepare_decision(state, request, disk, DiskDecision::Accept(resolve_node(state, node)?), by)
         }
     }
 }
@@ -126,7 +126,7 @@ fn cleanup(state: &State, name: Option<&str>, node: Option<&str>, by: &str) -> R
         summary += ", and its files are brought up to date";
     }
     let members: Vec<Option<ResourceId>> = match &resource {
-        Some(name) => primitives(state, name).into_iter().map(Some).collect(),
+        Some(name) => member_resources(state, name).into_iter().map(Some).collect(),
         None => vec![None],
     };
     let commands =
@@ -136,13 +136,13 @@ fn cleanup(state: &State, name: Option<&str>, node: Option<&str>, by: &str) -> R
 
 /// Applies commands to a copy of the state. Fails with the first refusal.
 fn state_after(state: &State, commands: &[Command]) -> Result<State, Refusal> {
-    let mut after = state.clone();
+    let mut next_state = state.clone();
     let entry = Entry { at_ms: state.now_ms, commands: commands.to_vec() };
-    let (results, _) = after.apply(LogIndex(state.index.0 + 1), &entry);
+    let (results, _) = next_state.apply(LogIndex(state.index.0 + 1), &entry);
     for result in results {
         result?;
     }
-    Ok(after)
+    Ok(next_state)
 }
 
 #[cfg(test)]

@@ -6,20 +6,21 @@ use hafen_state::{OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The node with this name, if git lists it or it has joined.
+/// Looks up a node by name. It must be listed in the manifests, or have joined the cluster.
 pub(super) fn resolve_node(state: &State, name: &str) -> Result<NodeId, ApiError> {
     let listed_nodes = target_spec(state).into_iter().flat_map(|spec| spec.nodes.keys());
     let names: BTreeSet<&str> = listed_nodes.chain(state.nodes.keys()).map(NodeId::as_str).collect();
     if names.contains(name) { Ok(NodeId::new(name)) } else { Err(not_found_error("node", name, names)) }
 }
 
-/// The resource, group or clone with this name, if git lists it or the state still refers to it.
+/// Looks up a resource, group or clone by name. It must be in the manifests, or still have a claim or an override.
 pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiError> {
     let mut names: BTreeSet<&str> = state.claims.keys().map(|key| key.instance.resource.as_str()).collect();
     if let Some(spec) = target_spec(state) {
         names.extend(spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys()).map(ResourceId::as_str));
     }
-    // An override stays when its resource leaves git, and must be ended by its name.
+    // An override outlives the removal of its resource from the manifests. The operator needs the name to end the
+    // override.
     for override_ in state.overrides.values() {
         if let OverrideScope::Resource(name) = &override_.scope {
             names.insert(name.as_str());
@@ -39,7 +40,11 @@ pub fn resolve_resource(state: &State, name: &str) -> Result<ResourceId, ApiErro
 }
 
 /// The scope of an override: a node, a resource, or the cluster if neither is named.
-pub(super) fn scope_of(state: &State, node: Option<&str>, resource: Option<&str>) -> Result<OverrideScope, ApiError> {
+pub(super) fn resolve_override_scope(
+    state: &State,
+    node: Option<&str>,
+    resource: Option<&str>,
+) -> Result<OverrideScope, ApiError> {
     match (node, resource) {
         (None, None) => Ok(OverrideScope::Cluster),
         (Some(node), None) => resolve_node(state, node).map(OverrideScope::Node),
@@ -54,7 +59,7 @@ pub(super) fn target_spec(state: &State) -> Option<&Arc<Spec>> {
 }
 
 /// The members of a group or clone, or the resource itself.
-pub(super) fn primitives(state: &State, name: &ResourceId) -> Vec<ResourceId> {
+pub(super) fn member_resources(state: &State, name: &ResourceId) -> Vec<ResourceId> {
     match target_spec(state) {
         Some(spec) => spec.primitives_of(name).into_iter().cloned().collect(),
         None => vec![name.clone()],
@@ -62,14 +67,14 @@ pub(super) fn primitives(state: &State, name: &ResourceId) -> Vec<ResourceId> {
 }
 
 /// The assigned instances of a resource, group or clone.
-pub(super) fn instances_of(state: &State, name: &ResourceId) -> Vec<String> {
-    let primitives = primitives(state, name);
-    let instances = state.assignment.keys().filter(|instance| primitives.contains(&instance.resource));
+pub(super) fn assigned_instances(state: &State, name: &ResourceId) -> Vec<String> {
+    let members = member_resources(state, name);
+    let instances = state.assignment.keys().filter(|instance| members.contains(&instance.resource));
     instances.map(ToString::to_string).collect()
 }
 
-/// The first of these resources that has `targetRole: Stopped`, and the location of its manifest as a suffix for a
-/// message.
+/// Finds the first of `names` whose manifest says `targetRole: Stopped`. Also returns the position of that manifest as
+/// ` (file:line:column)`, to be appended to a message.
 pub(crate) fn stopped_by_manifest<'a>(
     spec: &Spec,
     names: impl IntoIterator<Item = &'a ResourceId>,

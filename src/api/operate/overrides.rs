@@ -1,7 +1,9 @@
 //! The operations that set or end an override: drain, move, ban, stop, maintenance and suspend. Pure.
 
 use super::PreparedOperation;
-use super::names::{instances_of, primitives, resolve_node, resolve_resource, stopped_by_manifest, target_spec};
+use super::names::{
+    assigned_instances, member_resources, resolve_node, resolve_resource, stopped_by_manifest, target_spec,
+};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::compat::override_label;
 use crate::types::{OperateRequest, WaitFor};
@@ -9,7 +11,7 @@ use hafen_model::{NodeId, ResourceId};
 use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
-/// A request about overrides, with the state that it is checked against and its sender.
+/// An operator's request to set or end an override, with the current state and the operator's name (`by`).
 pub(super) struct OverrideRequest<'a> {
     pub state: &'a State,
     pub request: &'a OperateRequest,
@@ -20,15 +22,15 @@ impl OverrideRequest<'_> {
     pub fn drain(&self, node: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_node(self.state, node)?;
         if !self.request.force {
-            refuse_last_node(self.state, &name)?;
+            refuse_draining_last_node(self.state, &name)?;
         }
-        let commands = self.set(OverrideScope::Node(name), OverrideKind::Drain);
+        let commands = self.override_commands(OverrideScope::Node(name), OverrideKind::Drain);
         Ok(PreparedOperation::new(commands, WaitFor::NodeEmpty { node: node.to_owned() }, format!("draining {node}")))
     }
 
     pub fn undrain(&self, node: &str) -> Result<PreparedOperation, ApiError> {
         let scope = OverrideScope::Node(resolve_node(self.state, node)?);
-        self.clear(format!("{node} is not drained"), |other_scope, kind| {
+        self.clear_overrides(format!("{node} is not drained"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Drain
         })
     }
@@ -41,8 +43,8 @@ impl OverrideRequest<'_> {
             return Err(ApiError::new(ErrorCode::Unsafe, format!("{to} is not online"))
                 .hint("`hafen status` shows which nodes are"));
         }
-        let instances = instances_of(self.state, &name);
-        let moves_promoted_role = primitives(self.state, &name)
+        let instances = assigned_instances(self.state, &name);
+        let moves_promoted_role = member_resources(self.state, &name)
             .iter()
             .all(|member| self.state.spec().is_some_and(|spec| spec.files.decides_roles(member)));
         let wait_for = if moves_promoted_role {
@@ -50,60 +52,61 @@ impl OverrideRequest<'_> {
         } else {
             WaitFor::RunsOn { instances, node: to.to_owned() }
         };
-        let commands = self.set(OverrideScope::Resource(name), OverrideKind::Move { to: node });
+        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Move { to: node });
         Ok(PreparedOperation::new(commands, wait_for, format!("moving {resource} to {to}")))
     }
 
     pub fn ban(&self, resource: &str, node: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_resource(self.state, resource)?;
         let banned_node = resolve_node(self.state, node)?;
-        let wait_for = WaitFor::GoneFrom { instances: instances_of(self.state, &name), node: node.to_owned() };
-        let commands = self.set(OverrideScope::Resource(name), OverrideKind::Ban { node: banned_node });
+        let wait_for = WaitFor::GoneFrom { instances: assigned_instances(self.state, &name), node: node.to_owned() };
+        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Ban { node: banned_node });
         Ok(PreparedOperation::new(commands, wait_for, format!("moving {resource} away from {node}")))
     }
 
-    /// Ends the moves and the bans of a resource.
+    /// Ends the `Move` and `Ban` overrides of a resource.
     pub fn unmove(&self, resource: &str) -> Result<PreparedOperation, ApiError> {
         let scope = OverrideScope::Resource(resolve_resource(self.state, resource)?);
-        self.clear(format!("{resource} has no move or ban"), |other_scope, kind| {
+        self.clear_overrides(format!("{resource} has no move or ban"), |other_scope, kind| {
             *other_scope == scope && matches!(kind, OverrideKind::Move { .. } | OverrideKind::Ban { .. })
         })
     }
 
     pub fn stop(&self, resource: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_resource(self.state, resource)?;
-        let resources = primitives(self.state, &name).iter().map(ToString::to_string).collect();
-        let commands = self.set(OverrideScope::Resource(name), OverrideKind::Stop);
+        let resources = member_resources(self.state, &name).iter().map(ToString::to_string).collect();
+        let commands = self.override_commands(OverrideScope::Resource(name), OverrideKind::Stop);
         let summary = format!("stopping {resource}; `hafen start {resource}` starts it again");
         Ok(PreparedOperation::new(commands, WaitFor::Stopped { resources }, summary))
     }
 
-    /// Ends the stops of a resource and of its members.
+    /// Ends the `Stop` overrides of a resource and of its members.
     pub fn start(&self, resource: &str) -> Result<PreparedOperation, ApiError> {
         let name = resolve_resource(self.state, resource)?;
-        let members: BTreeSet<ResourceId> = primitives(self.state, &name).into_iter().collect();
+        let members: BTreeSet<ResourceId> = member_resources(self.state, &name).into_iter().collect();
         let mut commands = Vec::new();
-        // A stop that covers more than this resource, such as the stop of its group, is not ended.
+        // A `Stop` override that also covers other resources, such as one for the whole group, stays in force. It is
+        // remembered for the error message.
         let mut wider_stop = None;
         for (id, override_) in &self.state.overrides {
-            let OverrideScope::Resource(stopped) = &override_.scope else { continue };
+            let OverrideScope::Resource(stopped_resource) = &override_.scope else { continue };
             if override_.kind != OverrideKind::Stop {
                 continue;
             }
-            let stopped_members = primitives(self.state, stopped);
+            let stopped_members = member_resources(self.state, stopped_resource);
             if stopped_members.iter().all(|member| members.contains(member)) {
                 commands.push(Command::ClearOverride { id: *id, by: self.by.to_owned() });
             } else if stopped_members.iter().any(|member| members.contains(member)) {
-                wider_stop.get_or_insert((stopped, &override_.by));
+                wider_stop.get_or_insert((stopped_resource, &override_.by));
             }
         }
         let wait_for = WaitFor::Started { instances: Vec::new() };
         if !commands.is_empty() {
             return Ok(PreparedOperation::new(commands, wait_for, format!("starting {resource}")));
         }
-        if let Some((stopped, stopped_by)) = wider_stop {
-            return Err(ApiError::refused(format!("{stopped_by} stopped {stopped}, and {resource} with it"))
-                .hint(format!("`hafen start {stopped}`")));
+        if let Some((stopped_resource, stopped_by)) = wider_stop {
+            return Err(ApiError::refused(format!("{stopped_by} stopped {stopped_resource}, and {resource} with it"))
+                .hint(format!("`hafen start {stopped_resource}`")));
         }
         if let Some(spec) = target_spec(self.state)
             && let Some((member, location)) = stopped_by_manifest(spec, &members)
@@ -111,32 +114,37 @@ impl OverrideRequest<'_> {
             return Err(ApiError::refused(format!("{member} is stopped by its manifest{location}"))
                 .hint("change `targetRole: Stopped` there, commit and push"));
         }
-        // The service may be down for another reason. `hafen start` waits for it, and so reports the reason.
+        // No override stops the service, but it may be down anyway, for example after a failure. `hafen start` still
+        // waits for it, and then reports why it does not start.
         Ok(PreparedOperation::new(commands, wait_for, format!("nothing to do: nobody stopped {resource}")))
     }
 
     pub fn begin_maintenance(&self, scope: OverrideScope) -> PreparedOperation {
         let summary = format!("{scope} is in maintenance");
-        PreparedOperation::new(self.set(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
+        PreparedOperation::new(self.override_commands(scope, OverrideKind::Maintenance), WaitFor::Nothing, summary)
     }
 
     pub fn end_maintenance(&self, scope: OverrideScope) -> Result<PreparedOperation, ApiError> {
-        self.clear(format!("{scope} is not in maintenance"), |other_scope, kind| {
+        self.clear_overrides(format!("{scope} is not in maintenance"), |other_scope, kind| {
             *other_scope == scope && *kind == OverrideKind::Maintenance
         })
     }
 
     pub fn suspend(&self) -> PreparedOperation {
         let summary = "changes are suspended: pushes are refused, what runs is looked after as ever".to_owned();
-        PreparedOperation::new(self.set(OverrideScope::Cluster, OverrideKind::Suspend), WaitFor::Nothing, summary)
+        PreparedOperation::new(
+            self.override_commands(OverrideScope::Cluster, OverrideKind::Suspend),
+            WaitFor::Nothing,
+            summary,
+        )
     }
 
     pub fn resume(&self) -> Result<PreparedOperation, ApiError> {
-        self.clear("changes are not suspended".to_owned(), |_, kind| *kind == OverrideKind::Suspend)
+        self.clear_overrides("changes are not suspended".to_owned(), |_, kind| *kind == OverrideKind::Suspend)
     }
 
-    /// The commands that set an override, with the reason and the end time of the request.
-    fn set(&self, scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
+    /// The commands that set an override, with the reason and the expiry that the operator gave.
+    fn override_commands(&self, scope: OverrideScope, kind: OverrideKind) -> Vec<Command> {
         vec![Command::SetOverride {
             scope,
             kind,
@@ -146,25 +154,27 @@ impl OverrideRequest<'_> {
         }]
     }
 
-    /// Ends every override that matches. Fails if none does.
-    fn clear(
+    /// Prepares the commands that end every override for which `matches` returns true. Fails if there is no such
+    /// override.
+    fn clear_overrides(
         &self,
         not_found_message: String,
         matches: impl Fn(&OverrideScope, &OverrideKind) -> bool,
     ) -> Result<PreparedOperation, ApiError> {
-        let matching: Vec<_> =
+        let matching_overrides: Vec<_> =
             self.state.overrides.iter().filter(|(_, override_)| matches(&override_.scope, &override_.kind)).collect();
-        let Some((_, first)) = matching.first() else {
+        let Some((_, first)) = matching_overrides.first() else {
             return Err(ApiError::new(ErrorCode::NoSuchObject, not_found_message));
         };
         let summary = format!("{} of {} has ended", override_label(&first.kind), first.scope);
-        let commands = matching.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: self.by.to_owned() });
+        let commands =
+            matching_overrides.iter().map(|(id, _)| Command::ClearOverride { id: **id, by: self.by.to_owned() });
         Ok(PreparedOperation::new(commands.collect(), WaitFor::Nothing, summary))
     }
 }
 
 /// Refuses to drain the last node that can run services, because the drain would stop them instead of moving them.
-fn refuse_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
+fn refuse_draining_last_node(state: &State, node: &NodeId) -> Result<(), ApiError> {
     let has_claims = state.claims.keys().any(|key| &key.node == node);
     let has_other_node = state.nodes.iter().any(|(name, member)| name != node && can_take_over(state, name, member));
     if has_other_node || !has_claims {

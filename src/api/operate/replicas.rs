@@ -8,7 +8,7 @@ use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_plan as plan;
 use hafen_state::{Command, State};
 
-/// A name that an operator gave, with the replicated resources behind it.
+/// The replicas that an operator has selected: those of a clone or resource with `promoteIf`, on one node.
 pub(super) struct ReplicaSelection<'a> {
     state: &'a State,
     spec: &'a Spec,
@@ -33,7 +33,7 @@ impl<'a> ReplicaSelection<'a> {
         Ok(Self { state, spec, name, members, node })
     }
 
-    /// Whether the replica on the node can be promoted without a loss, so that an ordinary move does it.
+    /// Whether the replica on the selected node has all writes. It can then be promoted with an ordinary move.
     pub fn is_in_sync(&self) -> bool {
         self.members.iter().all(|member| self.state.behind_reason(self.spec, member, &self.node).is_none())
     }
@@ -64,8 +64,8 @@ impl<'a> ReplicaSelection<'a> {
                 reason: request.reason.clone(),
             });
         }
-        let after = state_after(state, &commands)?;
-        let instances = predict_promotions(spec, &after, &members, &node);
+        let next_state = state_after(state, &commands)?;
+        let instances = predict_promotions(spec, &next_state, &members, &node);
         if instances.is_empty() {
             let message = format!("{name} cannot be promoted on {node} now, so nothing is given up");
             return Err(ApiError::new(ErrorCode::Unsafe, message).hint(format!("`hafen why {name}`")));
@@ -73,16 +73,17 @@ impl<'a> ReplicaSelection<'a> {
 
         let verb = if request.dry_run { "would promote" } else { "promoting" };
         let mut summary = format!("{verb} {name} on {node}: {losses}");
-        for primary in members.iter().filter_map(|member| after.primaries.get(member)) {
-            for other in &primary.diverged {
-                summary +=
-                    &format!("; {other} keeps its data and stays stopped until `hafen rejoin {name} --on {other}`");
+        for primary in members.iter().filter_map(|member| next_state.primaries.get(member)) {
+            for other_node in &primary.diverged {
+                summary += &format!(
+                    "; {other_node} keeps its data and stays stopped until `hafen rejoin {name} --on {other_node}`"
+                );
             }
         }
         Ok(PreparedOperation::new(commands, WaitFor::PromotedOn { instances, node: node.to_string() }, summary))
     }
 
-    /// Lets a replica that has diverged start again.
+    /// Allows a previous primary to start again. It has writes that the current primary lacks, and will lose them.
     pub fn rejoin(self, request: &OperateRequest, by: &str) -> PreparedOperation {
         let Self { state, spec, name, mut members, node } = self;
         members.retain(|member| state.has_diverged(spec, member, &node));
@@ -115,7 +116,7 @@ fn predict_promotions(spec: &Spec, state: &State, resources: &[ResourceId], node
     instances
 }
 
-/// Which writes a node may lack.
+/// Describes for the operator which writes the replica of `resource` on `node` may lack.
 fn describe_write_loss(state: &State, resource: &ResourceId, node: &NodeId) -> String {
     match state.primaries.get(resource).and_then(|primary| primary.current_until_ms.get(node)) {
         Some(until_ms) => format!("writes to {resource} since {} may be lost", format_timestamp(*until_ms)),

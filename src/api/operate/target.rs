@@ -7,10 +7,10 @@ use hafen_model::Revision;
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
 use hafen_state::{Command, State};
 
-/// The smallest number of digits that may stand for a revision.
+/// The minimum length of an abbreviated commit hash.
 const MIN_REVISION_DIGITS: usize = 4;
 
-/// Ends the trial of the target.
+/// Prepares the command that confirms the target commit, which ends its trial.
 pub(super) fn confirm(state: &State, revision: Option<&str>, by: &str) -> Result<PreparedOperation, ApiError> {
     let revision = target_revision(state, revision)?;
     let summary = format!("{} is confirmed", revision.short());
@@ -18,29 +18,29 @@ pub(super) fn confirm(state: &State, revision: Option<&str>, by: &str) -> Result
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
-/// Returns to the last good target.
+/// Prepares the command that rolls the cluster back to the last good commit.
 pub(super) fn rollback(state: &State, request: &OperateRequest, by: &str) -> Result<PreparedOperation, ApiError> {
-    let from = target_revision(state, None)?;
+    let current_revision = target_revision(state, None)?;
     let Some(last_good) = &state.last_good else {
         return Err(ApiError::new(ErrorCode::NoSuchObject, "there is no earlier target that was good")
             .hint("`git push --force -o allow-rewind` goes back to any commit"));
     };
-    let waived = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
-    check_rollback(state, waived)?;
+    let waived_checks = if request.force { WaivedChecks::ALL } else { WaivedChecks::default() };
+    check_rollback(state, waived_checks)?;
     let summary = if request.dry_run {
-        format!("the cluster follows {}, and would return to {}", from.short(), last_good.revision.short())
+        format!("the cluster follows {}, and would return to {}", current_revision.short(), last_good.revision.short())
     } else {
-        format!("the cluster returns from {} to {}", from.short(), last_good.revision.short())
+        format!("the cluster returns from {} to {}", current_revision.short(), last_good.revision.short())
     };
     let reason = if request.reason.is_empty() { "by hand" } else { &request.reason };
-    let command = Command::Rollback { from, by: by.to_owned(), reason: reason.to_owned() };
+    let command = Command::Rollback { from: current_revision, by: by.to_owned(), reason: reason.to_owned() };
     Ok(PreparedOperation::new(vec![command], WaitFor::Nothing, summary))
 }
 
 /// A rollback must pass the same checks as a push.
-fn check_rollback(state: &State, waived: WaivedChecks) -> Result<(), ApiError> {
+fn check_rollback(state: &State, waived_checks: WaivedChecks) -> Result<(), ApiError> {
     let Some(spec) = state.last_good_spec() else { return Ok(()) };
-    let proposal = TargetProposal { spec, waived, proposer: None, now_ms: state.now_ms };
+    let proposal = TargetProposal { spec, waived: waived_checks, proposer: None, now_ms: state.now_ms };
     let Err(refusal) = check_target(proposal, state) else { return Ok(()) };
     let message = format!("the rollback is refused: {refusal}");
     if refusal.can_be_waived() {

@@ -1,4 +1,4 @@
-//! Guests and their disks: their views, and what a commit means for them.
+//! Builds the API views of guests and their disks, and describes how a commit would affect them.
 
 use crate::types::{DiskView, GuestState, GuestView};
 use crate::{ApiError, ErrorCode};
@@ -22,7 +22,7 @@ pub fn host_of(state: &State, name: &ResourceId) -> Result<NodeId, ApiError> {
     Err(ApiError::new(ErrorCode::Refused, format!("{name} does not run")).hint(format!("`hafen why {name}`")))
 }
 
-/// The guests of the target, by name.
+/// The guests in the current manifests, sorted by name.
 pub fn guest_views(state: &State) -> Vec<GuestView> {
     let Some(spec) = state.spec() else { return Vec::new() };
     spec.guests.all.keys().filter_map(|name| guest_view(spec, state, name)).collect()
@@ -58,7 +58,7 @@ fn guest_state(claim: Option<&Claim>) -> GuestState {
     }
 }
 
-/// All disks by name, including those that no guest uses any more.
+/// All disks, sorted by name. This includes disks that no guest uses any more.
 pub fn disk_views(state: &State) -> Vec<DiskView> {
     state.disks.iter().map(|(id, record)| disk_view(id, record)).collect()
 }
@@ -78,7 +78,7 @@ fn disk_view(id: &DiskId, record: &DiskRecord) -> DiskView {
     }
 }
 
-/// The copies from which no guest can start, and the errors that nodes have reported.
+/// The faults of a disk as messages: disk replicas from which no guest can start, and errors that nodes have reported.
 fn disk_faults(record: &DiskRecord) -> Vec<String> {
     let mut faults = Vec::new();
     if record.orphaned_since_ms.is_none() {
@@ -96,7 +96,8 @@ fn disk_faults(record: &DiskRecord) -> Vec<String> {
     faults
 }
 
-/// What a commit does to guests and disks, apart from starts and stops.
+/// Describes how `next_spec` would affect guests and disks, such as a disk that grows or a change that needs a reboot.
+/// Starts and stops are not included.
 pub fn change_notes(next_spec: &Spec, state: &State) -> Vec<String> {
     let mut notes = Vec::new();
     for name in next_spec.guests.all.keys() {

@@ -7,26 +7,29 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 
 const RETENTION_MS: u64 = 30 * 24 * 3_600_000;
-/// The limit for events and changed rows together, about 10 MB. A cluster with more of them remembers fewer days.
+/// The maximum number of events plus changes of resources in the history, which is about 10 MB. A busier cluster
+/// remembers fewer days.
 const MAX_HISTORY_ITEMS: usize = 50_000;
 
-/// What has changed between the previous delta and an entry of the log. It is stored as a line of JSON.
+/// One step of the history: what changed since the previous step, up to the log entry `index`. It is stored as a line
+/// of JSON.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct HistoryDelta {
     pub index: u64,
     pub at_ms: u64,
     pub events: Vec<Event>,
-    /// The marks that have changed, by resource. The oldest delta has all marks.
+    /// For each resource whose status changed: its new status on each node. The oldest delta lists all resources.
     pub marks: BTreeMap<String, Marks>,
 }
 
-/// The deltas of the retention period. Expired deltas are merged into the oldest remaining one.
+/// The events and status changes of the last 30 days, as a list of deltas. Expired deltas are merged into the oldest
+/// remaining one.
 #[derive(Default)]
 pub struct History {
     deltas: VecDeque<HistoryDelta>,
     latest_marks: BTreeMap<String, Marks>,
-    /// The number of events and changed rows in all deltas but the oldest.
+    /// The number of events plus changed resources in all deltas but the oldest.
     item_count: usize,
 }
 
@@ -45,7 +48,7 @@ impl HistoryDelta {
         }
     }
 
-    /// The index of the earliest log entry that this delta covers.
+    /// The index of the earliest Raft log entry whose changes are recorded in this step of the history.
     fn first_index(&self) -> u64 {
         self.events.first().map_or(self.index, |event| event.index.0)
     }
@@ -57,19 +60,20 @@ impl History {
         &self.deltas
     }
 
-    /// The marks that differ from those after the newest delta. A resource that has lost all marks has an empty entry.
+    /// The resources whose status per node differs from the newest delta, with their current status. A resource that is
+    /// no longer on any node gets an empty entry.
     pub fn changed_marks(&self, current_marks: &BTreeMap<String, Marks>) -> BTreeMap<String, Marks> {
-        let mut changed = BTreeMap::new();
+        let mut changed_resources = BTreeMap::new();
         for name in current_marks.keys().chain(self.latest_marks.keys()) {
             let marks = current_marks.get(name);
             if marks != self.latest_marks.get(name) {
-                changed.insert(name.clone(), marks.cloned().unwrap_or_default());
+                changed_resources.insert(name.clone(), marks.cloned().unwrap_or_default());
             }
         }
-        changed
+        changed_resources
     }
 
-    /// Appends a delta, and drops the oldest ones that exceed the limits.
+    /// Appends a step to the history. The oldest steps are dropped if they are expired, or if the history is too large.
     pub fn add(&mut self, delta: HistoryDelta) {
         delta.apply_to(&mut self.latest_marks);
         if !self.deltas.is_empty() {
@@ -108,7 +112,8 @@ impl History {
         self.deltas.partition_point(|delta| delta.first_index() <= index).checked_sub(1)
     }
 
-    /// The marks at a past log entry, shown in the rows of the current map.
+    /// The overview as it was at the past log entry `index`. It uses the rows and columns of `current_map`, filled with
+    /// what ran where at that time.
     pub fn overview_at(&self, index: u64, mut current_map: MapView) -> Result<OverviewView, ApiError> {
         let Some(position) = self.position_of(index) else {
             let error = ApiError::new(ErrorCode::NoSuchObject, format!("this node does not remember entry {index}"));

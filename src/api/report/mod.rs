@@ -1,4 +1,4 @@
-//! Reports: what hafen shows people about a state. Pure.
+//! Turns the cluster's state into what people read: status, overview, plans and explanations. Pure.
 //!
 //! This module builds on `types`, and imports neither `operate` nor `transport`.
 

@@ -6,7 +6,7 @@ use crate::types::{EstimateBasis, EstimateView, Impact, Operation, PlanView, Pla
 use hafen_model::Role;
 use std::collections::BTreeSet;
 
-/// How many names a clause lists. It gives only the number of the others.
+/// The maximum number of names that are listed in a sentence. Further names become "and 2 more".
 const MAX_NAMES_IN_CLAUSE: usize = 3;
 
 /// Lists names as in a sentence: `db`, `db and ip`, or `db, ip and web`.
@@ -68,18 +68,20 @@ pub(crate) fn outage_clause(
     })
 }
 
-/// The actions of a plan, each beginning when those before it have ended.
+/// The actions of a plan with their estimated start and end. An action starts when all actions that it depends on have
+/// ended.
 pub fn timed_actions(plan: &PlanView) -> Vec<TimedAction> {
     let mut actions: Vec<TimedAction> = Vec::new();
     for action in &plan.actions {
-        let begins =
+        let start_estimate =
             action.after.iter().filter_map(|index| Some(actions.get(*index as usize)?.ends)).max().unwrap_or_default();
         let duration = action.takes.unwrap_or_default();
-        let ends = EstimateView { ms: begins.ms + duration.ms, basis: begins.basis.max(duration.basis) };
+        let ends =
+            EstimateView { ms: start_estimate.ms + duration.ms, basis: start_estimate.basis.max(duration.basis) };
         actions.push(TimedAction {
             object: action.object.clone(),
             does: action_phrase(action),
-            begins_ms: begins.ms,
+            begins_ms: start_estimate.ms,
             ends,
         });
     }
@@ -107,7 +109,8 @@ fn action_phrase(action: &PlannedAction) -> String {
     format!("{verb} {}", action.node.as_deref().unwrap_or_default())
 }
 
-/// What the users of the services notice of a plan, the worst first.
+/// Summarizes how a plan affects the users of the services, such as "db is down for about 9 s". The worst effect comes
+/// first.
 pub fn describe_impact(plan: &PlanView) -> String {
     let mut clauses = Vec::new();
     let fenced = plan.actions.iter().filter(|action| action.impact == Impact::Fence).map(|action| &action.object);

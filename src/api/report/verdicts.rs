@@ -1,7 +1,7 @@
 //! Turns the planner's verdicts into the views of the API.
 //!
-//! Input → output: spec, state and action graph → a [`VerdictView`] for each instance. The daemon uses this for its own
-//! cluster, and some commands use it for a given spec and state.
+//! Input → output: spec, state and action graph → a [`VerdictView`] for each instance. A verdict says whether an
+//! instance is as desired, has an action in progress, waits, or is blocked.
 
 pub use super::problems::degrading_conditions;
 pub use super::why::resource::why_view;
@@ -29,7 +29,7 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
         {
             operator_stop_view(&stop)
         } else {
-            with_remedy(view_in_context(state, &verdicts, instance), remedies.get(instance))
+            with_remedy(softened_verdict_view(state, &verdicts, instance), remedies.get(instance))
         };
         view.at = spec.origin(Kind::Resource, instance.resource.as_str()).map(ToString::to_string);
         views.insert(instance.clone(), view);
@@ -37,11 +37,13 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
     views
 }
 
-/// The verdicts of the assignment, replaced by those of the graph where these say more.
+/// Merges the verdicts of the placement with those of the action graph. The graph's verdict wins if it is `Blocked`, or
+/// if the placement has no reason to wait.
 fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, Verdict> {
     let mut verdicts = plan::assign(spec, state).verdicts;
     for (instance, verdict) in graph.verdicts() {
-        // `Keep` and `Act` of the assignment only say that the instance has a node.
+        // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
+        // knows more.
         let is_unspecific = matches!(verdicts.get(instance), None | Some(Verdict::Keep | Verdict::Act));
         if is_unspecific || matches!(verdict, Verdict::Blocked(_)) {
             verdicts.insert(instance.clone(), verdict.clone());
@@ -86,8 +88,13 @@ fn operator_stop_view(stop: &OperatorStop<'_>) -> VerdictView {
     VerdictView { next: Some(start_command), ..VerdictView::new(VerdictKind::Keep, reason) }
 }
 
-/// Like [`verdict_view`], but does not show an instance as waiting or blocked if nothing is wrong with it.
-fn view_in_context(state: &State, verdicts: &BTreeMap<InstanceId, Verdict>, instance: &InstanceId) -> VerdictView {
+/// Like [`verdict_view`], but hides two harmless cases. An instance that waits for a dependency in progress is shown as
+/// in progress. An unmanaged instance that runs is shown as settled.
+fn softened_verdict_view(
+    state: &State,
+    verdicts: &BTreeMap<InstanceId, Verdict>,
+    instance: &InstanceId,
+) -> VerdictView {
     match &verdicts[instance] {
         Verdict::Wait(reason @ Reason::After { instance: dependency, .. })
             if verdicts.get(dependency) == Some(&Verdict::Act) =>
@@ -101,7 +108,7 @@ fn view_in_context(state: &State, verdicts: &BTreeMap<InstanceId, Verdict>, inst
     }
 }
 
-/// The planner's verdict in words, with the next command.
+/// Converts the planner's verdict on an instance to its API view, with the reason as text and a suggested command.
 pub(crate) fn verdict_view(instance: &InstanceId, verdict: &Verdict) -> VerdictView {
     let (kind, reason) = match verdict {
         Verdict::Keep => return VerdictView::as_desired(),
@@ -116,7 +123,8 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &Verdict) -> VerdictV
     VerdictView { next, held_up: blockers::held_up_by(reason), ..VerdictView::new(kind, reason.to_string()) }
 }
 
-/// Adds what would give the instance a node again.
+/// Adds the remedy to the verdict of an instance without a node: it suggests `hafen undrain`, or names failures as the
+/// cause.
 fn with_remedy(view: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
     match remedy {
         Some(Remedy::Undrain(node)) => {

@@ -13,7 +13,7 @@ use hafen_net::TokenError;
 /// The access that a route needs, from the least to the most.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Access {
-    /// No token is needed: the request carries its own proof.
+    /// No bearer token is needed. The handler itself checks a secret or signature in the request, if one is required.
     Anyone,
     /// The caller may read.
     Viewer,
@@ -26,7 +26,7 @@ pub enum Access {
 /// The listener through which a request arrived.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ApiListener {
-    /// `DATA_DIR/hafen.sock`.
+    /// The Unix socket `DATA_DIR/hafen.sock`.
     Local,
     /// The cluster's TLS port.
     Network,
@@ -35,12 +35,12 @@ pub enum ApiListener {
 /// The caller, as identified by the socket or the token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Appears as `by` in overrides, pushes and statements.
+    /// The name that the log records as the author of the caller's overrides, pushes and confirmations.
     pub name: String,
     pub access: Access,
 }
 
-/// Why the caller of a request from the network is unknown.
+/// Why a request from the network could not be authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
     #[error("no token was shown")]
@@ -53,7 +53,7 @@ pub enum AuthError {
     JoinOnly,
 }
 
-/// Every route of this module. The variants have the same order as the table.
+/// Every route of the API. The variants have the same order as [`Route::TABLE`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Route {
     Status,
@@ -100,9 +100,9 @@ impl Route {
         (Self::WhyEvent, Method::GET, "/v1/events/{index}/why", Access::Viewer),
         (Self::History, Method::GET, "/v1/history", Access::Viewer),
         (Self::Plan, Method::POST, "/v1/plan", Access::Viewer),
-        // The answer shows whether a guessed secret is right, so a viewer may not call this.
+        // A diff reveals whether a secret in the request equals the real one. A viewer could use that to guess secrets.
         (Self::Diff, Method::POST, "/v1/diff", Access::Operator),
-        // The state contains every parameter of every agent.
+        // The exported state contains the parameters of all agents, which viewers may not see.
         (Self::Export, Method::GET, "/v1/export", Access::Operator),
         (Self::Operate, Method::POST, "/v1/operate", Access::Operator),
         (Self::Fence, Method::POST, "/v1/fence", Access::Operator),
@@ -121,7 +121,7 @@ impl Route {
         (Self::FollowStatus, Method::GET, "/v1/status/follow", Access::Viewer),
         (Self::Losses, Method::GET, "/v1/losses", Access::Viewer),
         (Self::Text, Method::GET, "/v1/text/{path}", Access::Operator),
-        // Whoever may commit is root on every node. An operator's token does not give that.
+        // Anyone who can commit manifests can run code as root on every node. An operator's token must not grant that.
         (Self::Edit, Method::POST, "/v1/edit", Access::Local),
         (Self::Login, Method::POST, "/v1/login", Access::Local),
         (Self::Sessions, Method::GET, "/v1/sessions", Access::Operator),
@@ -131,20 +131,20 @@ impl Route {
     ];
 }
 
-/// Whether a caller may use a route that needs `needed`. `caller` is None if the request has no valid token.
-pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, needed: Access) -> bool {
-    match (needed, listener) {
+/// Whether a caller may use a route that needs `required_access`. `caller` is None if the request has no valid token.
+pub fn is_allowed(listener: ApiListener, caller: Option<&Caller>, required_access: Access) -> bool {
+    match (required_access, listener) {
         (Access::Anyone, _) | (Access::Viewer | Access::Operator | Access::Local, ApiListener::Local) => true,
         (Access::Local, ApiListener::Network) => false,
         (Access::Viewer | Access::Operator, ApiListener::Network) => {
-            caller.is_some_and(|caller| caller.access >= needed)
+            caller.is_some_and(|caller| caller.access >= required_access)
         }
     }
 }
 
 /// The error for a request from the network that [`is_allowed`] refuses. `auth_error` is None if the token is valid.
-pub fn forbidden_error(needed: Access, auth_error: Option<AuthError>) -> ApiError {
-    if needed == Access::Local {
+pub fn forbidden_error(required_access: Access, auth_error: Option<AuthError>) -> ApiError {
+    if required_access == Access::Local {
         return ApiError::new(ErrorCode::Forbidden, "not allowed: this is answered on the machine itself only")
             .hint("call it on a node, over its local socket");
     }

@@ -9,7 +9,7 @@
 use super::access::{AuthError, Caller};
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::SecretError;
+use super::secrets::ForgeSecretError;
 use super::webhook::Webhooks;
 use crate::error::ApiError;
 use crate::report::status::LocalKnowledge;
@@ -32,7 +32,7 @@ use std::sync::Arc;
 
 type BackendResult<T> = Result<T, ApiError>;
 
-/// Everything that the router needs. Any type that implements the parts implements this.
+/// Everything that the router needs. It is implemented for every type that implements all of its supertraits.
 pub trait Backend:
     StatusBackend + InspectBackend + OperateBackend + DeployBackend + AuthBackend + GuestBackend + LocalBackend
 {
@@ -49,13 +49,14 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn node(&self) -> NodeId;
     /// The newest applied state.
     fn state(&self) -> Arc<State>;
-    /// The leader and the voters. A node that is cut off names no leader.
+    /// The Raft leader and the voters. A node without contact to a majority reports no leader.
     fn leadership(&self) -> Leadership;
     /// When this node and the others last heard each node.
     fn contacts(&self) -> HeartbeatContacts;
     /// This node's clock, in ms since 1970.
     fn wall_ms(&self) -> u64;
-    /// The current agreed time. Tokens and sessions expire by it.
+    /// The current time by the cluster-wide clock in the Raft log, in ms since 1970. The expiry of tokens and sessions
+    /// uses this clock.
     fn agreed_ms(&self) -> u64;
     fn cache(&self) -> &ApiCache;
     fn events(&self) -> &EventStore;
@@ -63,17 +64,18 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn propose(&self, commands: Vec<Command>) -> impl Future<Output = Result<Applied, ProposeError>> + Send;
 }
 
-/// For `hafen status` and the overview: the facts that are not in the agreed state. No method waits.
+/// Provides what `hafen status` and the overview need beyond the replicated state. No method blocks.
 pub trait StatusBackend: WebhookBackend {
     /// Every link to every other node, as this node measures it.
     fn links(&self) -> Vec<LinkView>;
     /// The planner's verdict for each instance of the newest state.
     fn verdicts(&self) -> BTreeMap<InstanceId, VerdictView>;
-    /// Conditions that degrade the cluster, such as untested fencing levels or an unreadable source.
+    /// Messages about what degrades the cluster's health, such as untested fencing levels or a git server that cannot
+    /// be read.
     fn conditions(&self) -> Vec<String>;
     /// The results of this node's last checks of fencing devices.
     fn device_checks(&self) -> Arc<BTreeMap<DeviceId, DeviceCheckResult>>;
-    /// What this node knows about itself while it cannot commit anything.
+    /// The changes of local services that this node could not commit because it has no quorum.
     fn local_knowledge(&self) -> LocalKnowledge;
     /// The signature of a revision, if this node has already checked it.
     fn signature(&self, revision: &Revision) -> Option<SignatureView>;
@@ -89,15 +91,16 @@ pub trait InspectBackend: ClusterBackend {
     ) -> impl Future<Output = BackendResult<WhyView>> + Send;
     /// The causes of the events in one log entry.
     fn why_event(&self, index: LogIndex) -> impl Future<Output = BackendResult<EventWhyView>> + Send;
-    /// The commits that last changed these `file:line:column` of the target, as far as they are found in time.
+    /// Runs `git blame` for these positions (`file:line:column`) in the target. The result may be incomplete if that
+    /// takes too long.
     fn blame_lines(&self, locations: BTreeSet<String>) -> impl Future<Output = Vec<LineCommit>> + Send;
-    /// The last output of the instance's agent on a node. None: on this node.
+    /// The last output of the instance's agent on a node. If `node` is None, the local node is meant.
     fn output(
         &self,
         instance: InstanceId,
         node: Option<NodeId>,
     ) -> impl Future<Output = BackendResult<OutputView>> + Send;
-    /// The agreed state without secrets, as a State document for `hafen plan --state` and bug reports.
+    /// The replicated state without secrets, as a State document for `hafen plan --state` and bug reports.
     fn export(&self) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
 }
 
@@ -123,7 +126,8 @@ pub trait DeployBackend: ClusterBackend {
     fn push(&self, request: PushRequest, caller: Caller) -> impl Future<Output = BackendResult<PushView>> + Send;
     /// Reads a text file of a revision.
     fn read_file(&self, revision: Revision, path: String) -> impl Future<Output = BackendResult<TextView>> + Send;
-    /// Commits a changed file, and checks that like a push. With the id of a plan it also delivers the commit.
+    /// Creates a git commit with one changed file, and checks it like a push. If the request has the id of a plan, the
+    /// commit is also applied or proposed.
     fn edit(&self, request: EditRequest, caller: Caller) -> impl Future<Output = BackendResult<EditOutcome>> + Send;
     /// The target and the commits before it, newest first. At most `limit` commits.
     fn history(&self, limit: usize) -> impl Future<Output = BackendResult<HistoryView>> + Send;
@@ -138,20 +142,21 @@ pub trait AuthBackend: ClusterBackend {
     ) -> impl Future<Output = BackendResult<TokenView>> + Send;
     /// The caller to whom this bearer token belongs.
     fn authenticate_bearer(&self, token: &str) -> impl Future<Output = Result<Caller, AuthError>> + Send;
-    /// Answers a join request. Request and answer are encoded by `net`.
+    /// Handles the request of a new machine to join the cluster. The `net` crate defines the encoding of request and
+    /// response.
     fn join(&self, request: Vec<u8>) -> impl Future<Output = BackendResult<Vec<u8>>> + Send;
     /// The first address of this node and the digest of its certificate, for a login link.
     fn address_and_fingerprint(&self) -> BackendResult<(SocketAddr, Digest)>;
 }
 
-/// For the webhooks of a forge.
+/// Handles webhooks from a git server such as GitHub, GitLab or Gitea.
 pub trait WebhookBackend: ClusterBackend {
     /// Handles a hint that `source.url` has new commits. The sender may be unknown.
     fn source_changed(&self);
-    /// The rate limit and the counters.
+    /// The rate limiter for webhooks, and the counts of accepted and refused ones.
     fn webhooks(&self) -> &Webhooks;
     /// The secret with which webhooks must be signed. None: they need no signature.
-    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, SecretError>> + Send;
+    fn webhook_secret(&self) -> impl Future<Output = Result<Option<Vec<u8>>, ForgeSecretError>> + Send;
 }
 
 /// For `hafen vm console` and the guest pages of the web console.
@@ -169,14 +174,14 @@ pub trait GuestBackend: ClusterBackend {
 
 /// For processes on this machine: resource agents and the service manager.
 pub trait LocalBackend: ClusterBackend {
-    /// Answers an agent's call of one of Pacemaker's tools. Unknown tools and arguments get an exit code, as the real
-    /// tool would give.
+    /// Emulates a Pacemaker tool, such as `crm_attribute`, that a resource agent has called. An unknown tool or
+    /// argument results in a non-zero exit code, not in an error.
     fn shim(&self, call: ShimCall) -> impl Future<Output = BackendResult<ShimView>> + Send;
     /// Begins to drain and stop this daemon. Returns at once.
     fn shutdown(&self, kind: ShutdownKind) -> impl Future<Output = BackendResult<()>> + Send;
 }
 
-/// The two consoles of a guest.
+/// Which console of a virtual machine is meant: its graphical screen or its serial line.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuestConsoleKind {
     Screen,
@@ -198,11 +203,11 @@ impl GuestConsoleKind {
 #[derive(Debug, Clone)]
 pub struct EditOutcome {
     pub view: EditView,
-    /// The push option that would waive the refusal in `view`.
+    /// The `git push -o` option that would skip the check that refused this edit.
     pub waiver: Option<PushWaiver>,
 }
 
-/// A push option that waives one check.
+/// An option of `git push -o` that skips one safety check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PushWaiver {
     AllowRemovals,

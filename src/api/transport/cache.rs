@@ -3,7 +3,7 @@
 //! One request at a time computes each response, on a blocking thread, and all callers share the result.
 
 use super::backend::{ClusterBackend, StatusBackend};
-use super::routes::status_of;
+use super::routes::current_status_view;
 use crate::ApiError;
 use crate::operate;
 use crate::report::overview::{self, losses::LossCache};
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// How many problems get their start time from the history. Each lookup may read the whole history.
+/// The maximum number of problems whose start time is looked up in the history. Each lookup may read the whole history.
 const MAX_DATED_PROBLEMS: usize = 12;
 
 /// What a node keeps in memory for its API.
@@ -23,7 +23,7 @@ const MAX_DATED_PROBLEMS: usize = 12;
 pub struct ApiCache {
     /// Incremented whenever the status may have changed.
     change_counter: watch::Sender<u64>,
-    /// The sessions that this node could not store in the log.
+    /// The web console sessions that this node could not store in the Raft log.
     pub(super) local_sessions: Mutex<Sessions>,
     losses: tokio::sync::Mutex<LossCache>,
     status: tokio::sync::Mutex<Option<Arc<CachedStatus>>>,
@@ -42,7 +42,7 @@ impl ApiCache {
         changes
     }
 
-    /// Whether any page or stream is open.
+    /// Whether any page of the web console or any status stream is open.
     pub fn has_subscribers(&self) -> bool {
         self.change_counter.receiver_count() > 0
     }
@@ -65,25 +65,26 @@ pub struct CachedStatus {
 pub async fn present<B: StatusBackend>(backend: &Arc<B>) -> Result<Arc<CachedStatus>, ApiError> {
     let change_count = backend.cache().change_count();
     let index = backend.state().index;
-    let mut cached = backend.cache().status.lock().await;
-    if let Some(entry) = cached.as_ref()
+    let mut cached_status = backend.cache().status.lock().await;
+    if let Some(entry) = cached_status.as_ref()
         && entry.change_count >= change_count
         && entry.state.index >= index
     {
         return Ok(Arc::clone(entry));
     }
     let entry = Arc::new(run_blocking(backend, compute_status).await?);
-    *cached = Some(Arc::clone(&entry));
+    *cached_status = Some(Arc::clone(&entry));
     Ok(entry)
 }
 
 fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     let change_count = backend.cache().change_count();
     let state = backend.state();
-    let status = status_of(backend);
+    let status = current_status_view(backend);
     let mut overview =
         overview::overview(&state, &status, &|request| Some(operate::prepare(&state, request, "").ok()?.commands));
-    // The state has only the time of the last failed retry. The history knows when the outage began.
+    // The state records only the latest failed retry of an instance. Take the real start of the outage from the
+    // history.
     for problem in overview.problems.iter_mut().take(MAX_DATED_PROBLEMS) {
         if let Some(instance) = &problem.instance
             && let Some(down_since_ms) = backend.events().history().down_since_ms(resource_of(instance))
@@ -94,20 +95,21 @@ fn compute_status<B: StatusBackend>(backend: &B) -> CachedStatus {
     CachedStatus { change_count, state, status, overview }
 }
 
-/// Simulates the loss of each part of the cluster until the time is up. `required_part` is simulated in any case.
+/// Simulates the loss of each node, rack, link and fencing device until `time_budget` is used up. The component
+/// `required_part` is always simulated.
 pub async fn losses<B: ClusterBackend>(
     backend: &Arc<B>,
     required_part: Option<String>,
     time_budget: Duration,
 ) -> Result<LossesView, ApiError> {
-    // Without a quorum, the state says that lost nodes are online.
+    // Without a quorum the state is outdated and still shows lost nodes as online, so a simulation would mislead.
     if backend.leadership().leader.is_none() {
         return Err(ProposeError::NoLeader.into());
     }
     let deadline = Instant::now() + time_budget;
     run_blocking(backend, move |backend| {
         let mut losses = backend.cache().losses.blocking_lock();
-        losses.view(&backend.state(), required_part.as_deref(), || Instant::now() < deadline)
+        losses.simulate_losses(&backend.state(), required_part.as_deref(), || Instant::now() < deadline)
     })
     .await
 }

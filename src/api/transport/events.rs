@@ -15,14 +15,15 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard};
 use tokio::sync::watch;
 
-/// How many events can be listed. This covers days of a quiet cluster, and all events of a long incident.
+/// The maximum number of events kept for lists and streams. This covers days of a quiet cluster, and all events of a
+/// long incident.
 const MAX_RECENT_EVENTS: usize = 10_000;
 
 /// The events of this node: the newest ones for lists and streams, and the history of the last 30 days.
 #[derive(Default)]
 pub struct EventStore {
-    recent: Mutex<VecDeque<Event>>,
-    /// Lock this before `recent` if both are needed.
+    recent_events: Mutex<VecDeque<Event>>,
+    /// Lock this before `recent_events` if both are needed.
     history: Mutex<History>,
     applied_index: watch::Sender<LogIndex>,
 }
@@ -30,30 +31,31 @@ pub struct EventStore {
 impl EventStore {
     /// Adds the events of the log entries up to `applied_index`, and wakes those who wait for events.
     pub fn append(&self, events: &[Event], applied_index: LogIndex) {
-        let mut recent = lock(&self.recent);
+        let mut recent_events = lock(&self.recent_events);
         // After a restart, the log replays entries whose events were already restored from the history.
-        let last_index = recent.back().map(|event| event.index);
-        recent.extend(events.iter().filter(|event| Some(event.index) > last_index).cloned());
-        let surplus = recent.len().saturating_sub(MAX_RECENT_EVENTS);
-        recent.drain(..surplus);
-        drop(recent);
+        let last_index = recent_events.back().map(|event| event.index);
+        recent_events.extend(events.iter().filter(|event| Some(event.index) > last_index).cloned());
+        let excess_count = recent_events.len().saturating_sub(MAX_RECENT_EVENTS);
+        recent_events.drain(..excess_count);
+        drop(recent_events);
         self.applied_index.send_replace(applied_index);
     }
 
-    /// Adopts the history that an earlier daemon stored. Its events go before those that have arrived in the meantime.
+    /// Takes over the history that was loaded from disk after a restart of the daemon. Its events are inserted before
+    /// those that have arrived since the start.
     pub fn restore(&self, history: History) {
-        let mut recent = lock(&self.recent);
-        let first_index = recent.front().map_or(LogIndex(u64::MAX), |event| event.index);
+        let mut recent_events = lock(&self.recent_events);
+        let first_index = recent_events.front().map_or(LogIndex(u64::MAX), |event| event.index);
         let newest_first = history.deltas().iter().flat_map(|delta| &delta.events).rev();
         for event in newest_first.filter(|event| event.index < first_index).take(MAX_RECENT_EVENTS) {
-            recent.push_front(event.clone());
+            recent_events.push_front(event.clone());
         }
-        drop(recent);
+        drop(recent_events);
         *self.history() = history;
     }
 
-    /// Adds to the history what has happened up to `index`. `marks` says what runs where now, and `now_ms` dates a
-    /// change that has no event. Returns whether the history has changed.
+    /// Adds to the history what has happened up to `index`. `marks` says what runs where now. `now_ms` is the timestamp
+    /// to use if there is no event to take one from. Returns whether the history has changed.
     pub fn record_history(&self, index: LogIndex, marks: &BTreeMap<String, Marks>, now_ms: u64) -> bool {
         let mut history = self.history();
         let recorded_index = LogIndex(history.deltas().back().map_or(0, |delta| delta.index));
@@ -71,12 +73,13 @@ impl EventStore {
         true
     }
 
-    /// The events after an index, oldest first. There may be more than `limit`, so that the last entry is complete.
+    /// The events after an index, oldest first. The result may exceed `limit`, because the events of one log entry are
+    /// never split.
     pub fn after(&self, index: LogIndex, limit: usize) -> Vec<Event> {
-        let recent = lock(&self.recent);
-        let start = recent.partition_point(|event| event.index <= index);
+        let recent_events = lock(&self.recent_events);
+        let start = recent_events.partition_point(|event| event.index <= index);
         let mut events: Vec<Event> = Vec::new();
-        for event in recent.range(start..) {
+        for event in recent_events.range(start..) {
             let is_same_entry = events.last().is_some_and(|last| last.index == event.index);
             if events.len() >= limit && !is_same_entry {
                 break;
@@ -88,8 +91,8 @@ impl EventStore {
 
     /// The newest `limit` events, oldest first.
     pub fn newest(&self, limit: usize) -> Vec<Event> {
-        let recent = lock(&self.recent);
-        recent.range(recent.len().saturating_sub(limit)..).cloned().collect()
+        let recent_events = lock(&self.recent_events);
+        recent_events.range(recent_events.len().saturating_sub(limit)..).cloned().collect()
     }
 
     /// Locks the history. Do not hold the lock across an `await`.
@@ -102,7 +105,7 @@ impl EventStore {
         *self.applied_index.borrow()
     }
 
-    /// Follows [`Self::applied_index`].
+    /// A receiver that is notified whenever [`Self::applied_index`] changes.
     pub fn subscribe(&self) -> watch::Receiver<LogIndex> {
         self.applied_index.subscribe()
     }

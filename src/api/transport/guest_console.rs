@@ -6,7 +6,8 @@ use axum::response::{IntoResponse, Response};
 /// The response header with the id of an open console.
 pub const CONSOLE_HEADER: &str = "hafen-console";
 
-/// An open console: its id, to which input is sent, and its output.
+/// An open connection to the console of a guest. `output` streams what the guest shows, and keyboard input is sent to
+/// `id`.
 pub struct OpenConsole {
     pub id: String,
     pub output: Body,

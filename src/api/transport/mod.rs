@@ -1,4 +1,4 @@
-//! How a request gets in and its response gets out: sockets, access, routes, sessions and webhooks.
+//! The HTTP layer of the API: sockets, access control, routes, sessions and webhooks.
 
 pub mod access;
 pub mod backend;

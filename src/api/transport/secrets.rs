@@ -1,22 +1,24 @@
-//! Reads the secrets that the daemon shares with a forge. Each is in its own file on this node.
+//! Reads the secrets that the daemon shares with a git server (a forge, such as GitHub): API tokens and webhook
+//! secrets. Each is in its own file on this node.
 
 use std::io::{self, Read};
 
-/// Tokens have a few hundred characters. The limit turns a file such as `/dev/zero` into an error.
+/// The maximum size of a secret's file. Real tokens have a few hundred characters. The limit turns a file such as
+/// `/dev/zero` into an error.
 const MAX_SECRET_BYTES: u64 = 4096;
 
 /// A secret that cannot be read. The message has the path, but never the content of the file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("the secret in `{path}` cannot be read: {problem}")]
-pub struct SecretError {
+pub struct ForgeSecretError {
     pub path: String,
-    pub problem: SecretProblem,
+    pub problem: SecretFileProblem,
 }
 
 /// What is wrong with the file of a secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub enum SecretProblem {
-    /// The message of the operating system.
+pub enum SecretFileProblem {
+    /// The file cannot be opened. The string is the error message of the operating system.
     #[error("{0}")]
     Inaccessible(String),
     #[error("{0}")]
@@ -28,27 +30,27 @@ pub enum SecretProblem {
 }
 
 /// Reads a secret, which is the first line of its file, on a blocking thread.
-pub async fn read_secret(path: &str) -> Result<String, SecretError> {
+pub async fn read_secret(path: &str) -> Result<String, ForgeSecretError> {
     let owned_path = path.to_owned();
     let result = match tokio::task::spawn_blocking(move || read_first_line(&owned_path)).await {
         Ok(result) => result,
-        Err(error) => Err(SecretProblem::Inaccessible(error.to_string())),
+        Err(error) => Err(SecretFileProblem::Inaccessible(error.to_string())),
     };
-    result.map_err(|problem| SecretError { path: path.to_owned(), problem })
+    result.map_err(|problem| ForgeSecretError { path: path.to_owned(), problem })
 }
 
-fn read_first_line(path: &str) -> Result<String, SecretProblem> {
-    let file = std::fs::File::open(path).map_err(|error| SecretProblem::Inaccessible(error.to_string()))?;
+fn read_first_line(path: &str) -> Result<String, SecretFileProblem> {
+    let file = std::fs::File::open(path).map_err(|error| SecretFileProblem::Inaccessible(error.to_string()))?;
     let mut text = String::new();
     file.take(MAX_SECRET_BYTES + 1)
         .read_to_string(&mut text)
-        .map_err(|error| SecretProblem::Unreadable(error.kind()))?;
+        .map_err(|error| SecretFileProblem::Unreadable(error.kind()))?;
     if text.len() as u64 > MAX_SECRET_BYTES {
-        return Err(SecretProblem::TooLong);
+        return Err(SecretFileProblem::TooLong);
     }
     let line = text.lines().next().unwrap_or_default().trim_end();
     if line.is_empty() {
-        return Err(SecretProblem::Empty);
+        return Err(SecretFileProblem::Empty);
     }
     Ok(line.to_owned())
 }

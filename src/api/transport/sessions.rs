@@ -10,25 +10,27 @@ use crate::{ApiError, ErrorCode};
 use hafen_model::Digest;
 use hafen_state::{Command, SECTIONS_LEVEL, Session, SessionChange};
 
-/// Enough time to copy a link, and to get past the browser's warning about the certificate.
+/// How long a login link is valid. This is enough to copy the link, and to get past the browser's warning about the
+/// certificate.
 const LINK_LIFETIME_MS: u64 = 5 * 60_000;
-/// The longest session: 30 days, as for tokens.
+/// The maximum lifetime of a session: 30 days, the same as for API tokens.
 const MAX_SESSION_MS: u64 = 30 * 24 * 3_600_000;
-/// The log stores the author, so it needs a limit. Real names and addresses are far shorter.
+/// The maximum length of a session's git author (`NAME <MAIL>`). It needs a limit, because it is stored in the Raft
+/// log.
 const MAX_AUTHOR_LEN: usize = 200;
 
 type SessionResult<T> = Result<T, ApiError>;
 
 /// Where a session is stored.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Storage {
-    /// In the agreed state.
+enum SessionStorage {
+    /// In the Raft log, so that all nodes know the session.
     Replicated,
     /// In the memory of this node.
     Local,
 }
 
-impl Storage {
+impl SessionStorage {
     fn of(session: &SessionView) -> Self {
         if session.local { Self::Local } else { Self::Replicated }
     }
@@ -52,7 +54,7 @@ fn is_valid_author_part(part: &str) -> bool {
     !part.trim().is_empty() && !part.contains(|c: char| c.is_control() || c == '<' || c == '>')
 }
 
-/// Creates a session, and a link that opens it once.
+/// Creates a session of the web console, and a one-time link that signs a browser in to it.
 pub async fn create_login_link(
     backend: &impl AuthBackend,
     request: LoginRequest,
@@ -63,7 +65,7 @@ pub async fn create_login_link(
     let author = request.author.unwrap_or_else(|| format!("{user} <{user}@{node}>"));
     check_author(&author)?;
     let can_commit = backend.leadership().leader.is_some() && backend.state().feature_level >= SECTIONS_LEVEL;
-    let storage = if can_commit { Storage::Replicated } else { Storage::Local };
+    let storage = if can_commit { SessionStorage::Replicated } else { SessionStorage::Local };
     let ends_ms = created_ms + request.ttl_ms.min(MAX_SESSION_MS);
     let link_ends_ms = Some(ends_ms.min(created_ms + LINK_LIFETIME_MS));
     let session =
@@ -76,24 +78,24 @@ pub async fn create_login_link(
     Ok(LoginView { link, fingerprint: fingerprint.to_string(), session: created_session, ..LoginView::default() })
 }
 
-/// The link or session with this secret.
+/// Finds a session by the secret of its login link or of its cookie.
 pub fn find(backend: &impl ClusterBackend, secret: &str) -> Option<SessionView> {
-    let key = Digest::of(secret.as_bytes());
+    let secret_digest = Digest::of(secret.as_bytes());
     let now_ms = backend.agreed_ms();
-    if let Some(session) = backend.state().sessions.get(&key, now_ms) {
-        return Some(session_view(backend, &key, session, Storage::Replicated));
+    if let Some(session) = backend.state().sessions.get(&secret_digest, now_ms) {
+        return Some(session_view(backend, &secret_digest, session, SessionStorage::Replicated));
     }
     let local_sessions = lock(&backend.cache().local_sessions);
-    Some(session_view(backend, &key, local_sessions.get(&key, now_ms)?, Storage::Local))
+    Some(session_view(backend, &secret_digest, local_sessions.get(&secret_digest, now_ms)?, SessionStorage::Local))
 }
 
-/// Exchanges a link for the secret of a cookie. The link is invalid afterwards.
+/// Exchanges the secret of a login link for the secret of a session cookie. The link is invalid afterwards.
 pub async fn redeem_link(backend: &impl ClusterBackend, link: &str) -> SessionResult<String> {
     let session =
         find(backend, link).ok_or_else(|| ApiError::new(ErrorCode::Forbidden, "the link was used, or is too old"))?;
     let (secret, cookie) = new_secret()?;
     let change = SessionChange::Open { link: Digest::of(link.as_bytes()), cookie };
-    commit_change(backend, change, Storage::of(&session)).await?;
+    commit_change(backend, change, SessionStorage::of(&session)).await?;
     Ok(secret)
 }
 
@@ -106,12 +108,12 @@ pub fn list(backend: &impl ClusterBackend) -> SessionsView {
 
 /// Ends a session or a link by its public id.
 pub async fn end(backend: &impl ClusterBackend, id: &str) -> SessionResult<()> {
-    let Some((key, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
+    let Some((secret_digest, session)) = all_sessions(backend).into_iter().find(|(_, view)| view.id == id) else {
         return Err(
             ApiError::new(ErrorCode::NoSuchObject, format!("no session `{id}`")).hint("`hafen sessions` lists them")
         );
     };
-    commit_change(backend, SessionChange::End(key), Storage::of(&session)).await
+    commit_change(backend, SessionChange::End(secret_digest), SessionStorage::of(&session)).await
 }
 
 fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
@@ -119,16 +121,22 @@ fn all_sessions(backend: &impl ClusterBackend) -> Vec<(Digest, SessionView)> {
     let local_sessions = lock(&backend.cache().local_sessions);
     let now_ms = backend.agreed_ms();
     let mut views = Vec::new();
-    for (sessions, storage) in [(&state.sessions, Storage::Replicated), (&*local_sessions, Storage::Local)] {
-        for (key, session) in sessions.valid_sessions(now_ms) {
-            views.push((*key, session_view(backend, key, session, storage)));
+    for (sessions, storage) in
+        [(&state.sessions, SessionStorage::Replicated), (&*local_sessions, SessionStorage::Local)]
+    {
+        for (secret_digest, session) in sessions.valid_sessions(now_ms) {
+            views.push((*secret_digest, session_view(backend, secret_digest, session, storage)));
         }
     }
     views
 }
 
-async fn commit_change(backend: &impl ClusterBackend, change: SessionChange, storage: Storage) -> SessionResult<()> {
-    if storage == Storage::Local {
+async fn commit_change(
+    backend: &impl ClusterBackend,
+    change: SessionChange,
+    storage: SessionStorage,
+) -> SessionResult<()> {
+    if storage == SessionStorage::Local {
         return Ok(lock(&backend.cache().local_sessions).apply(&change, backend.agreed_ms())?);
     }
     let applied = backend.propose(vec![Command::Session(change)]).await?;
@@ -145,9 +153,14 @@ fn new_secret() -> SessionResult<(String, Digest)> {
     Ok((secret, digest))
 }
 
-fn session_view(backend: &impl ClusterBackend, key: &Digest, session: &Session, storage: Storage) -> SessionView {
+fn session_view(
+    backend: &impl ClusterBackend,
+    secret_digest: &Digest,
+    session: &Session,
+    storage: SessionStorage,
+) -> SessionView {
     SessionView {
-        id: key.short(),
+        id: secret_digest.short(),
         user: session.user.clone(),
         node: session.node.to_string(),
         author: session.author.clone(),
@@ -155,11 +168,11 @@ fn session_view(backend: &impl ClusterBackend, key: &Digest, session: &Session, 
         made_ms: to_wall_ms(backend, session.created_ms),
         link_ends_ms: session.link_ends_ms.map(|ms| to_wall_ms(backend, ms)),
         ends_ms: to_wall_ms(backend, session.ends_ms),
-        local: storage == Storage::Local,
+        local: storage == SessionStorage::Local,
     }
 }
 
-/// Converts an agreed time to this node's clock, by which people read it.
+/// Converts a time from the clock in the Raft log to this node's wall clock, for display.
 fn to_wall_ms(backend: &impl ClusterBackend, agreed_ms: u64) -> u64 {
     (agreed_ms + backend.wall_ms()).saturating_sub(backend.agreed_ms())
 }

@@ -18,7 +18,7 @@ use tokio::net::UnixListener;
 
 /// The group whose members are operators.
 pub const OPERATOR_GROUP: &str = "hafen";
-/// Header in which root names the user who called `sudo`. The socket itself shows only root.
+/// The request header with the name of the user who ran `sudo`. The socket's peer credentials show only root.
 pub const SUDO_USER_HEADER: &str = "hafen-user";
 
 /// The path of the socket for a data directory.

@@ -4,7 +4,7 @@ use super::access::AuthError;
 use super::backend::*;
 use super::cache::ApiCache;
 use super::events::EventStore;
-use super::secrets::{SecretError, SecretProblem};
+use super::secrets::{ForgeSecretError, SecretFileProblem};
 use super::socket;
 use crate::client::{Client, ClientError};
 use crate::error::{ApiError, ErrorCode};
@@ -33,7 +33,7 @@ struct FakeBackend {
     contacts: hafen_net::HeartbeatContacts,
     webhooks: crate::Webhooks,
     cache: ApiCache,
-    secret: Result<Option<Vec<u8>>, SecretError>,
+    secret: Result<Option<Vec<u8>>, ForgeSecretError>,
 }
 
 impl FakeBackend {
@@ -205,7 +205,7 @@ impl WebhookBackend for FakeBackend {
     fn webhooks(&self) -> &crate::Webhooks {
         &self.webhooks
     }
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, ForgeSecretError> {
         self.secret.clone()
     }
 }
@@ -560,7 +560,7 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
         assert!(!String::from_utf8_lossy(&text).contains("Secret to"), "an answer never holds the secret");
     }
     assert_eq!(hint_count(), 3, "what was refused hinted at nothing");
-    let view = super::routes::status_of(&*backend).webhook.expect("some came");
+    let view = super::routes::current_status_view(&*backend).webhook.expect("some came");
     assert_eq!((view.accepted, view.refused), (3, 4));
     // Bodies that never arrive only fill the limited number of places, and further messages are refused.
     let endless = || axum::body::Body::from_stream(futures_util::stream::pending::<Result<Vec<u8>, std::io::Error>>());
@@ -577,7 +577,11 @@ async fn a_webhook_with_a_secret_must_be_signed_and_its_cost_is_bounded() {
 #[tokio::test]
 async fn a_webhook_is_refused_if_its_secret_is_unreadable_and_accepted_if_none_is_set() {
     for (secret, expected, hint_count) in [
-        (Err(SecretError { path: "gone".into(), problem: SecretProblem::Empty }), StatusCode::SERVICE_UNAVAILABLE, 0),
+        (
+            Err(ForgeSecretError { path: "gone".into(), problem: SecretFileProblem::Empty }),
+            StatusCode::SERVICE_UNAVAILABLE,
+            0,
+        ),
         (Ok(None), StatusCode::ACCEPTED, 1),
     ] {
         let backend = Arc::new(FakeBackend { secret, ..FakeBackend::new(state(Membership::Online)) });

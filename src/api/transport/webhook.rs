@@ -10,9 +10,9 @@
 //! - GitLab: the secret itself in `X-Gitlab-Token`; or, with a signing token, `webhook-signature: v1,BASE64`, the
 //!   HMAC-SHA256 of `webhook-id.webhook-timestamp.body` (the Standard Webhooks specification).
 //!
-//! Invariants: the time of a comparison does not depend on the message. No text contains the secret or the sent
-//! signature. Deliberately absent: the content of the message (its branch or author), and the age of a signature,
-//! because a repeated hint is harmless.
+//! Invariants: the time of a comparison does not depend on the message. No error or log message contains the secret or
+//! the received signature. Deliberately absent: the content of the message (its branch or author), and the age of a
+//! signature, because a repeated hint is harmless.
 
 use super::lock;
 use crate::types::{WebhookRefusalView, WebhookView};
@@ -27,9 +27,10 @@ use tokio::sync::Semaphore;
 /// The largest message whose signature is checked. A push of a hundred commits sends about 200 KiB. After a larger
 /// push, the regular fetch of the source finds the commits.
 pub const BODY_LIMIT: usize = 1024 * 1024;
-/// How long to wait for a body. Forges give up after 10 s themselves.
+/// How long to wait for the body of a webhook. Git servers give up after 10 s themselves.
 pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many bodies may be in memory at the same time, because unknown callers can send them.
+/// How many webhook bodies may be in memory at the same time. Unauthenticated callers can send them, so the memory must
+/// be limited.
 const MAX_CONCURRENT_BODIES: usize = 4;
 /// How many messages may arrive at once. After that, [`MESSAGES_PER_SECOND`] applies. A forge sends one message per
 /// push.
@@ -51,16 +52,20 @@ const SIGNATURE_HEADERS: [(&str, SignatureFormat, WebhookSender); 6] = [
     ("webhook-signature", SignatureFormat::StandardWebhooks, WebhookSender::GitLab),
 ];
 
-/// The forms that the module documentation describes.
+/// How a header proves that the sender knows the secret.
 #[derive(Clone, Copy)]
 enum SignatureFormat {
+    /// `sha256=HEX`: the HMAC-SHA256 of the body.
     PrefixedHex,
+    /// The HMAC-SHA256 of the body as hex, without a prefix.
     Hex,
+    /// The secret itself.
     Secret,
+    /// `v1,BASE64`, as in the Standard Webhooks specification.
     StandardWebhooks,
 }
 
-/// The forge that signed the message, according to the form of the signature.
+/// The kind of git server that signed a webhook, as far as the signature header shows it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WebhookSender {
     GitHub,
@@ -81,7 +86,7 @@ pub enum WebhookRefusal {
     TooLarge,
     #[error("its body did not arrive within 10 s")]
     TooSlow,
-    /// This node is at fault. Its log and its `status` name the file.
+    /// This node cannot read the file with the secret. Its log and `hafen status` name the file.
     #[error("this node cannot read the secret of `source.webhook`")]
     NoSecret,
 }
@@ -150,14 +155,14 @@ fn is_standard_signature(secret: &[u8], headers: &HeaderMap, body: &[u8], header
     let id = headers.get("webhook-id").map(HeaderValue::as_bytes).unwrap_or_default();
     let timestamp = headers.get("webhook-timestamp").map(HeaderValue::as_bytes).unwrap_or_default();
     let signed_payload = [id, b".", timestamp, b".", body].concat();
-    let decoded = std::str::from_utf8(secret).ok().and_then(|text| text.strip_prefix(SIGNING_TOKEN_PREFIX));
-    let decoded = decoded.and_then(|text| STANDARD.decode(text).ok());
+    let decoded_key = std::str::from_utf8(secret).ok().and_then(|text| text.strip_prefix(SIGNING_TOKEN_PREFIX));
+    let decoded_key = decoded_key.and_then(|text| STANDARD.decode(text).ok());
     // If the token has the prefix of the specification, the key is the decoded rest of the token.
-    let keys: Vec<hmac::Key> = decoded.iter().map(|bytes| hmac_key(bytes)).chain([hmac_key(secret)]).collect();
-    let tags = header_value
+    let keys: Vec<hmac::Key> = decoded_key.iter().map(|bytes| hmac_key(bytes)).chain([hmac_key(secret)]).collect();
+    let signatures = header_value
         .split(|byte| *byte == b' ')
         .filter_map(|signature| STANDARD.decode(signature.strip_prefix(b"v1,")?).ok());
-    tags.take(4).any(|tag| keys.iter().any(|key| hmac::verify(key, &signed_payload, &tag).is_ok()))
+    signatures.take(4).any(|tag| keys.iter().any(|key| hmac::verify(key, &signed_payload, &tag).is_ok()))
 }
 
 fn hmac_key(secret: &[u8]) -> hmac::Key {
@@ -167,7 +172,7 @@ fn hmac_key(secret: &[u8]) -> hmac::Key {
 /// Limits and counts the webhooks of one daemon.
 #[derive(Debug)]
 pub struct Webhooks {
-    /// Permits for bodies in memory.
+    /// Limits how many webhook bodies are in memory at the same time.
     pub body_permits: Semaphore,
     counters: Mutex<WebhookCounters>,
 }
@@ -176,10 +181,10 @@ pub struct Webhooks {
 struct WebhookCounters {
     accepted: u64,
     refused: u64,
-    /// When, in ms since 1970, and why.
+    /// The time (in ms since 1970) and the reason of the last refused webhook.
     last_refusal: Option<(u64, WebhookRefusal)>,
     last_logged_at: Option<Instant>,
-    /// How many messages may still arrive at once, as of `refilled_at`.
+    /// The token bucket of the rate limit: how many webhooks were still allowed at the time `refilled_at`.
     tokens_left: f64,
     refilled_at: Option<Instant>,
 }
@@ -199,7 +204,7 @@ impl Default for Webhooks {
 }
 
 impl Webhooks {
-    /// Whether one more message may arrive now.
+    /// Takes one token from the rate limit's bucket. Fails if the bucket is empty.
     pub fn check_rate_limit(&self, now: Instant) -> Result<(), WebhookRefusal> {
         let mut counters = lock(&self.counters);
         let elapsed = counters.refilled_at.map_or(Duration::ZERO, |at| now.saturating_duration_since(at));
@@ -213,7 +218,8 @@ impl Webhooks {
         Ok(())
     }
 
-    /// Counts the outcome of a message. `wall_ms`: ms since 1970.
+    /// Counts a webhook as accepted or refused, and logs a refusal at most once a minute. `wall_ms` is the current time
+    /// in ms since 1970.
     pub fn record_outcome(&self, outcome: Result<(), WebhookRefusal>, now: Instant, wall_ms: u64) {
         let mut counters = lock(&self.counters);
         let Err(refusal) = outcome else {
@@ -228,7 +234,7 @@ impl Webhooks {
         }
     }
 
-    /// The counts for `status`. None before the first message.
+    /// The numbers of accepted and refused webhooks, for `hafen status`. None before the first webhook.
     pub fn view(&self) -> Option<WebhookView> {
         let counters = lock(&self.counters);
         if counters.accepted + counters.refused == 0 {

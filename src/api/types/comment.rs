@@ -5,7 +5,7 @@ use hafen_model::Provider;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The comment now has the wanted text.
+/// The result of `hafen comment`, after it has created or updated its comment on a merge request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CommentView {
@@ -21,10 +21,10 @@ pub struct CommentView {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum CommentOutcome {
-    /// There was no comment yet.
+    /// The merge request had no comment from hafen, so one was created.
     Created,
-    /// The comment had another text.
+    /// The existing comment had a different text, and was updated.
     Updated,
-    /// The comment already had this text.
+    /// The existing comment already had the requested text.
     Unchanged,
 }

@@ -1,4 +1,4 @@
-//! Strings in the JSON of released versions from which hafen must read something back.
+//! Formats and parses the string fields of the API's JSON whose wording hafen itself depends on.
 //!
 //! The command line may talk to an older daemon, and these fields have no typed counterpart in its documents. So their
 //! wording never changes, and only this module writes and parses them. Everything else uses the accessors here.
@@ -8,7 +8,7 @@ use hafen_model::ConfirmedBy;
 use hafen_state::{OverrideKind, OverrideScope, Phase};
 pub use hafen_whatif::ClusterComponent;
 
-/// The name of the resource of an instance: `web` for `web:1`.
+/// The resource name within an instance name: `web` for `web:1`.
 pub fn resource_of(instance: &str) -> &str {
     instance.split(':').next().unwrap_or_default()
 }
@@ -36,15 +36,15 @@ impl std::fmt::Display for ConsoleId<'_> {
     }
 }
 
-/// A free-form message without its details, which follow the first colon. Alarms are stored as such messages, and the
-/// daemon reports its own conditions that way. The result is only for display.
+/// The part of a message before its first colon, which drops the details. Alarms and the daemon's warnings exist only
+/// as such free-text messages. The result is only for display.
 pub fn without_details(message: &str) -> &str {
     message.split_once(": ").map_or(message, |(summary, _)| summary)
 }
 
 impl StatusView {
-    /// The summary without the health that it begins with, such as "2 nodes online, 1 resource running". The result is
-    /// only for display.
+    /// The status summary without its first word (`healthy: `, `degraded: `), such as "2 nodes online, 1 resource
+    /// running". The result is only for display.
     pub fn summary_details(&self) -> &str {
         self.summary.split_once(": ").map_or("", |(_, details)| details)
     }
@@ -53,7 +53,7 @@ impl StatusView {
 /// The value of [`ResourceView::phase`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InstancePhase {
-    /// The phase of the claim.
+    /// The phase that the log records for the instance, such as `Starting` or `Running`.
     Claimed(Phase),
     /// The instance should run, but was found not running.
     Failed,
@@ -88,7 +88,7 @@ impl ResourceView {
     }
 }
 
-/// The reason of a verdict about which there is nothing more to say.
+/// The `reason` of the verdict for an instance that is as its manifest describes it.
 const AS_DESIRED: &str = "as desired";
 
 impl VerdictView {
@@ -97,8 +97,8 @@ impl VerdictView {
         Self::new(Verdict::Keep, AS_DESIRED)
     }
 
-    /// Whether this is the verdict of [`Self::as_desired`]. An instance that an operator stopped is also kept as it is,
-    /// but its reason is worth showing.
+    /// Whether the instance is as its manifest describes it. `Verdict::Keep` alone does not show this: an instance that
+    /// an operator stopped has it too, but with a reason that is worth showing.
     pub fn is_as_desired(&self) -> bool {
         self.verdict == Verdict::Keep && self.reason == AS_DESIRED
     }
@@ -131,7 +131,7 @@ impl GuestState {
 }
 
 impl GuestView {
-    /// None if a newer daemon sent a state that this version does not know.
+    /// The `state` string as an enum. None if a newer daemon sent a state that this version does not know.
     pub fn parsed_state(&self) -> Option<GuestState> {
         GuestState::ALL.into_iter().find(|state| state.as_str() == self.state)
     }
@@ -218,7 +218,7 @@ pub fn parse_component(label: &str) -> Option<ClusterComponent> {
 }
 
 impl LossAnswer {
-    /// The part of the cluster that is lost.
+    /// The node, rack, link or fencing device whose loss was simulated. None if `part` has an unknown form.
     pub fn component(&self) -> Option<ClusterComponent> {
         parse_component(&self.part)
     }

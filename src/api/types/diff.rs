@@ -12,27 +12,27 @@ pub struct DiffView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: DiffKind,
-    /// The revision of the old side. None if there was none.
+    /// The commit of the old manifests. None if they have no commit.
     pub from: Option<String>,
-    /// The revision of the new side. None for files that were never committed.
+    /// The commit of the new manifests. None for files that were never committed.
     pub to: Option<String>,
-    /// Sorted by kind and name.
+    /// The documents that differ, sorted by kind and name.
     pub changes: Vec<Change>,
-    /// Fields that are hidden on the old side, such as `Resource/db params.password`. It is unknown whether they
-    /// differ.
+    /// Fields that could not be compared, because their old value is a hidden secret. An example is
+    /// `Resource/db params.password`.
     pub not_compared: Vec<String>,
 }
 
-/// A document that differs.
+/// A manifest that was added, changed or removed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Change {
     pub change: ChangeKind,
-    /// `Resource/db`.
+    /// The kind and the name of the document, such as `Resource/db`.
     pub object: String,
-    /// `file:line:column` on the new side. None if the document was removed.
+    /// `file:line:column` of the document in the new manifests. None if the document was removed.
     pub at: Option<String>,
-    /// `file:line:column` on the old side. None if the document was added.
+    /// `file:line:column` of the document in the old manifests. None if the document was added.
     pub was_at: Option<String>,
     /// The fields that differ. For an added or removed document: all its fields.
     pub fields: Vec<FieldChange>,
@@ -45,10 +45,13 @@ pub struct FieldChange {
     pub change: ChangeKind,
     /// The path below `spec`, such as `params.ip`, or a path that begins with `metadata`.
     pub path: String,
-    /// The value as written, or `(hidden)` for a secret. None if the field did not exist.
+    /// The old value as written, or `(hidden)` for a secret. None if the field did not exist.
     pub from: Option<String>,
+    /// The new value as written, or `(hidden)` for a secret. None if the field was removed.
     pub to: Option<String>,
+    /// `file:line:column` of the field in the new manifests.
     pub at: Option<String>,
+    /// `file:line:column` of the field in the old manifests.
     pub was_at: Option<String>,
 }
 

@@ -1,10 +1,10 @@
-//! The text of a file in git, and a change of it as a commit.
+//! Requests and responses for reading a file from git, and for committing a changed version of it.
 
 use super::{ApiVersion, CheckView, EditKind, LineCommit, TextKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A file of a revision.
+/// The content of a file at one git commit.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TextView {
@@ -24,36 +24,37 @@ pub struct EditRequest {
     /// The revision whose text was edited. The edit is refused if the file has changed since.
     pub base: String,
     pub text: String,
-    /// `NAME <MAIL>`
+    /// The author of the commit, as `NAME <MAIL>`.
     pub author: String,
     pub message: String,
-    /// As for `git push -o`.
+    /// Push options such as `allow-removals`, the same as for `git push -o`.
     pub options: Vec<String>,
-    /// The id of the plan that was shown. None: only check and plan.
+    /// The id of the plan that the user has seen and approves. If it is None, the edit is only checked and planned.
     pub plan: Option<String>,
-    /// The file is a manifest that git does not have yet.
+    /// Whether the file is a new manifest that is not in git yet.
     #[serde(default)]
     pub new: bool,
 }
 
-/// The commit of an edit, and what became of it.
+/// The result of an edit: its commit, and whether that was applied, only proposed, or refused.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct EditView {
     pub api_version: ApiVersion,
     pub kind: EditKind,
     pub revision: String,
-    /// Nothing was done if it has errors or a refusal.
+    /// The result of checking the commit. If it has errors or a refusal, the commit was neither applied nor proposed.
     pub check: CheckView,
-    /// Rules ask for a signature, so the commit is only proposed.
+    /// Whether the cluster requires a signed commit for this file. hafen cannot sign, so the commit is then only
+    /// proposed.
     pub needs_signature: bool,
-    /// The `source.url` to which the commit goes.
+    /// The URL of the git server to which the commit is pushed (`source.url`). None if there is no such server.
     pub forge: Option<String>,
-    /// Whether the cluster, or the branch that it follows, has taken the commit.
+    /// Whether the commit became the target, or was pushed to the branch that the cluster follows.
     pub applied: bool,
-    /// The branch of the forge on which it is proposed.
+    /// If the commit is only proposed: the branch on the git server to which it was pushed.
     pub branch: Option<String>,
-    /// The proposal for `git am`.
+    /// If the commit is only proposed: the commit as a patch for `git am`.
     pub patch: Option<String>,
     pub warnings: Vec<String>,
 }

@@ -4,7 +4,7 @@ use hafen_model::spec::guest::SizeMib;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// A VirtualMachine. `resources` has its phase and its failures.
+/// A virtual machine. Its phase and its failures are in the `resources` list of the status.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct GuestView {
@@ -12,36 +12,38 @@ pub struct GuestView {
     /// `running`, `starting`, `stopping`, `moving`, `failed` or `stopped`.
     pub state: String,
     pub node: Option<String>,
-    /// As it runs, or else as it will start.
+    /// The number of virtual CPUs that the running guest has, or that a stopped guest will get.
     pub cpus: u32,
     pub memory_mib: u64,
-    /// Names among `disks`, or paths of devices.
+    /// The disks of the guest. Each is the name of a disk that hafen manages, or the path of a block device.
     pub disks: Vec<String>,
-    /// What it gets at its next start.
+    /// The configuration changes that take effect only at the guest's next start, as text.
     pub awaits: Option<String>,
 }
 
-/// A disk that hafen makes.
+/// A virtual machine's disk that hafen creates and manages.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskView {
     pub name: String,
-    /// The guest that uses it, or used it last.
+    /// The guest that uses the disk, or that used it last.
     pub guest: String,
-    /// In words: `in vg0 on n1 and n2`.
+    /// Where the disk is stored, as text such as `in vg0 on n1 and n2`.
     pub place: String,
-    /// None: nobody has begun to make it.
+    /// The size of the disk in MiB. None if its creation has not begun.
     pub size_mib: Option<u64>,
-    /// How far its image is written, in percent. None: it is made, or not begun.
+    /// How much of the initial image has been copied to the disk, in percent. None before and after the copying.
     pub filled: Option<u8>,
-    /// Since when no document names it, in ms since 1970.
+    /// Since when no manifest refers to the disk, in ms since 1970. Such a disk is kept until an operator destroys it.
+    /// None while it is in use.
     pub kept_since_ms: Option<u64>,
-    /// hafen did not make it: an operator has adopted it.
+    /// Whether the disk existed already, and an operator told hafen to use it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub adopted: bool,
-    /// The nodes that have yet to destroy it.
+    /// The nodes that have yet to destroy their replica of the disk.
     pub destroying: Vec<String>,
-    /// The copies that no guest can start from, and what nodes could not do, in words.
+    /// The faults of the disk as messages: disk replicas from which no guest can start, and errors that nodes have
+    /// reported.
     pub troubles: Vec<String>,
 }
 

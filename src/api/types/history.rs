@@ -4,7 +4,7 @@ use super::{ApiVersion, HistoryKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The target and the commits on which it is based.
+/// The commit that the cluster follows, and its ancestors in git.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryView {
@@ -12,35 +12,36 @@ pub struct HistoryView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: HistoryKind,
-    /// The newest commit first. Empty before the first push.
+    /// The commits, the newest first. Empty before the first push.
     pub commits: Vec<HistoryCommit>,
 }
 
-/// One commit.
+/// One commit in the history of the cluster's manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HistoryCommit {
     pub revision: String,
-    /// `Name <address>`, as the commit says. Only a signature proves it.
+    /// The author of the commit, as `Name <address>`. It is not verified unless the commit is signed.
     pub author: String,
-    /// The first line of the message.
+    /// The first line of the commit message.
     pub subject: String,
     /// Commit time in seconds since 1970, by the clock of the committer.
     pub time: i64,
+    /// Whether this commit is the target, the last good commit, or another earlier commit.
     pub standing: Standing,
     /// When the commit became the target, in ms since 1970. None if this node does not know it: it remembers only the
     /// time since its daemon started.
     pub accepted_ms: Option<u64>,
-    /// None if the target's manifests have no rules about signatures, or if there was no time to check.
+    /// The signature of the commit. None if the manifests require no signatures, or if there was no time to check it.
     pub signature: Option<SignatureView>,
 }
 
-/// The role of a revision in the cluster.
+/// Whether a commit is the target, the last good commit, or another earlier commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Standing {
     /// The cluster follows this revision.
     Target,
-    /// The last good target before the present one.
+    /// The last good commit before the current target. A rollback returns to it.
     LastGood,
     Past,
 }
@@ -50,11 +51,11 @@ pub enum Standing {
 #[serde(rename_all = "camelCase")]
 pub struct SignatureView {
     pub state: SignatureState,
-    /// For a good signature: the signer, as the rules name them.
+    /// For a good signature: the name of the signer in the manifests' list of allowed signers.
     pub signer: Option<String>,
     /// For a good signature: `SHA256:…` of an SSH key, or the fingerprint of an OpenPGP key.
     pub key: Option<String>,
-    /// Why an existing signature does not count.
+    /// If the commit is signed but the signature is not accepted: the reason.
     pub why: Option<String>,
 }
 

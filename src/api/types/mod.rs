@@ -1,12 +1,12 @@
 //! The documents of the API and of `-o json`. Both use the same types.
 //!
 //! Every document has `apiVersion` and `kind`, each a constant in its schema. Names are plain strings, so that a
-//! program that reads the JSON does not need this crate. Times are milliseconds since 1970 (`…Ms`). The reader computes
-//! ages from them.
+//! program that reads the JSON does not need this crate. Times are milliseconds since 1970 (`…Ms`). Clients compute
+//! ages from these times.
 //!
-//! Each file holds the documents of one command or one group of routes. Three files hold no documents: [`compat`] has
-//! the strings that are read back from JSON, `problem` the reasons why a cluster is not healthy, and `progress`
-//! evaluates whether an operation has taken effect.
+//! Each file holds the documents of one command or one group of routes. Three files hold no documents. [`compat`]
+//! formats and parses string fields, `problem` lists the reasons why a cluster is not healthy, and `progress` evaluates
+//! whether an operation has taken effect.
 //!
 //! The schemas are `schemas/output-*.json`, and a test compares them with these types. The doc comments of the
 //! serialized types are the descriptions in these schemas.
@@ -77,8 +77,8 @@ pub enum ApiVersion {
     V1alpha1,
 }
 
-/// Defines types that each have one value, so that `kind` is checked when a document is read, and is constant in its
-/// schema.
+/// Defines the type of each document's `kind` field, as an enum with a single variant. Deserialization then rejects any
+/// other kind, and the JSON schema shows the kind as a constant.
 macro_rules! kinds {
     ($($marker:ident = $name:ident),* $(,)?) => {$(
         #[doc = concat!("`kind: ", stringify!($name), "`.")]

@@ -5,7 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// The cluster at one entry of its log.
+/// An overview of the cluster, now or at an earlier entry of its log.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OverviewView {
@@ -13,13 +13,13 @@ pub struct OverviewView {
     pub kind: OverviewKind,
     pub index: u64,
     pub at_ms: u64,
-    /// One sentence.
+    /// The headline: the state of the cluster in one sentence.
     pub verdict: String,
-    /// The worst first.
+    /// The problems of the cluster, the worst first.
     pub problems: Vec<ProblemView>,
-    /// What helps with the first problem, the best first.
+    /// What an operator can do about the first problem, the best step first.
     pub steps: Vec<StepView>,
-    /// What the cluster has yet to do by itself.
+    /// The actions that the cluster has yet to finish by itself.
     pub under_way: Vec<TimedAction>,
     pub map: MapView,
 }
@@ -28,31 +28,32 @@ pub struct OverviewView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ProblemView {
+    /// The description of the problem.
     pub what: String,
-    /// The lost node that is the cause.
+    /// The lost node that causes the problem, if a node is the cause.
     pub node: Option<String>,
-    /// The instance that is the cause.
+    /// The instance that causes the problem, if an instance is the cause.
     pub instance: Option<String>,
-    /// The node on which that instance failed last.
+    /// The node on which `instance` failed last.
     pub failed_on: Option<String>,
     pub since_ms: Option<u64>,
-    /// The instances that wait for it.
+    /// The instances that cannot run until the problem is solved.
     pub affects: Vec<String>,
     /// What to do, with the command in backticks.
     pub next: Option<String>,
 }
 
-/// Something that an operator can do.
+/// A suggested step that an operator can take to solve a problem.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StepView {
     pub label: String,
-    /// What would come of it, as the planner predicts.
+    /// The predicted effect of the step, as text.
     pub result: String,
     pub command: String,
-    /// For `POST /v1/operate`. None: the step is to edit `at`.
+    /// The operation to send to `POST /v1/operate`. None if the step is to edit the manifest at `at`.
     pub operation: Option<Operation>,
-    /// `file:line:column`
+    /// For a step that edits a manifest: its position, as `file:line:column`.
     pub at: Option<String>,
 }
 
@@ -60,25 +61,27 @@ pub struct StepView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct TimedAction {
-    /// An instance or a node.
+    /// The name of the instance or the node that the action affects.
     pub object: String,
-    /// Such as `starts on n2`.
+    /// What happens to the instance or node, such as `starts on n2`.
     pub does: String,
     pub begins_ms: u64,
     pub ends: EstimateView,
 }
 
+/// A table of what runs where, with a row for each resource and a column for each node.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct MapView {
-    /// The nodes that may run resources, by name.
+    /// The nodes that may run resources, sorted by name.
     pub nodes: Vec<MapNode>,
     /// The resources in their order of start. Only commits change this order.
     pub rows: Vec<MapRow>,
 }
 
 impl MapView {
-    /// The same rows with other marks. A resource that is not in the manifests gets a row at the end.
+    /// Replaces the status of each resource on each node with `marks`. A resource in `marks` that has no row gets a new
+    /// row at the end.
     pub fn with(mut self, mut marks: BTreeMap<String, Marks>) -> Self {
         for row in &mut self.rows {
             row.marks = marks.remove(&row.name).unwrap_or_default();
@@ -104,9 +107,9 @@ impl MapView {
 pub struct MapNode {
     pub name: String,
     pub lost: bool,
-    /// Its label `rack`.
+    /// The value of the node's label `rack`.
     pub rack: Option<String>,
-    /// The capacity of which the least is left.
+    /// Of the node's capacities (such as CPU or memory), the one with the highest utilization.
     pub capacity: Option<CapacityView>,
 }
 
@@ -115,6 +118,7 @@ pub struct MapNode {
 pub struct CapacityView {
     pub name: String,
     pub used: i64,
+    /// The total capacity of the node.
     pub of: i64,
 }
 
@@ -122,33 +126,35 @@ pub struct CapacityView {
 #[serde(rename_all = "camelCase")]
 pub struct MapRow {
     pub name: String,
-    /// The clone or group with which it moves, or else its own name.
+    /// The clone or group that contains the resource, and with which it moves. For a standalone resource this is its
+    /// own name.
     pub moves_with: String,
-    /// What it is, in a few words.
+    /// A short description of the resource, such as its IP address or the name of its agent.
     pub what: String,
-    /// The resources that start right before it.
+    /// The resources that must start directly before this resource.
     pub after: Vec<String>,
-    /// The nodes that its Locations allow. None: all.
+    /// The nodes on which the resource's Locations allow it to run. None if all nodes are allowed.
     pub homes: Option<Vec<String>>,
+    /// The status of the resource on each node, keyed by node name.
     pub marks: Marks,
-    /// A few words, if it is not as desired or does not run.
+    /// A short note such as `has failed`, if the resource does not run or is not as desired.
     pub note: Option<String>,
-    /// Whether it is the cause of a problem.
+    /// Whether this resource causes one of the cluster's problems.
     pub wrong: bool,
 }
 
-/// The marks of one resource, by the name of the node.
+/// The status of one resource on each node, keyed by node name.
 pub type Marks = BTreeMap<String, Mark>;
 
-/// How a resource stands on a node.
+/// The status of a resource on one node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum Mark {
     Runs,
     Promoted,
-    /// It starts, stops or changes its role.
+    /// The resource is starting, stopping or changing its role.
     Changes,
     Waits,
-    /// It ran there when the node was lost.
+    /// The resource ran on this node when the node was lost.
     Gone,
     Failed,
 }
@@ -159,7 +165,7 @@ impl Mark {
         matches!(self, Self::Runs | Self::Promoted)
     }
 
-    /// The mark as a verb phrase that follows the name of the resource.
+    /// The status as a verb phrase that can follow the name of the resource, such as "is promoted".
     pub fn word(self) -> &'static str {
         match self {
             Self::Runs => "runs",
@@ -172,31 +178,34 @@ impl Mark {
     }
 }
 
-/// Every single loss with its answer.
+/// What would happen if any one node, rack, link or fencing device were lost.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LossesView {
     pub api_version: ApiVersion,
     pub kind: LossesKind,
     pub losses: Vec<LossAnswer>,
-    /// The parts for which there was no time yet. The next request goes on with them.
+    /// The components whose loss has not been simulated yet, for lack of time. The next request continues with them.
     pub untried: Vec<String>,
 }
 
+/// The simulated effect of losing one node, rack, link or fencing device.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LossAnswer {
-    /// Such as `node n1`, `rack a`, `link 0` or `device pdu`.
+    /// The component that is lost, such as `node n1`, `rack a`, `link 0` or `device pdu`.
     pub part: String,
-    /// The nodes that are lost with it.
+    /// The nodes that go down or are cut off when the component is lost.
     pub nodes: Vec<String>,
-    /// The result in a few words.
+    /// The worst effect of the loss in a few words, such as `nothing stops`.
     pub answer: String,
     pub keeps_quorum: bool,
+    /// The resources that could not run, or not be promoted, after the loss.
     pub homeless: Vec<HomelessView>,
-    /// The resources that are away for a time, by the durations measured on this cluster. None: it is unknown how long.
+    /// The resources that would be down temporarily, each with the estimated duration. The duration is None if it is
+    /// unknown.
     pub outages: BTreeMap<String, Option<EstimateView>>,
-    /// Where the resources that it disturbs run afterwards.
+    /// For each resource that the loss affects: its status on each node afterwards.
     pub marks: BTreeMap<String, Marks>,
 }
 

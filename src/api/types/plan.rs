@@ -33,7 +33,7 @@ pub struct PlanView {
     /// Resources that are changed in the manifests, but need no action.
     #[serde(default)]
     pub untouched: Vec<Untouched>,
-    /// Number of resources that are unchanged.
+    /// The number of resources whose manifests are unchanged, and that need no action.
     #[serde(default)]
     pub unchanged: u32,
     /// Instances that would have no node.
@@ -47,7 +47,7 @@ pub struct PlanView {
 #[serde(rename_all = "camelCase")]
 pub struct PlannedAction {
     pub impact: Impact,
-    /// The instance, or the node that is fenced.
+    /// The name of the instance that the action affects. For fencing, the name of the node.
     pub object: String,
     pub node: Option<String>,
     /// For a move: the node that the instance leaves.
@@ -64,16 +64,17 @@ pub struct PlannedAction {
     pub after: Vec<u32>,
 }
 
-/// A change of a rendered file that is the same on some nodes.
+/// A change of a rendered configuration file, with all nodes on which the file changes in this way.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileChange {
     pub change: ChangeKind,
     pub path: String,
-    /// The owner, such as `Resource/ldap`.
+    /// The manifest that defines the file, such as `Resource/ldap`.
     pub of: String,
     pub nodes: Vec<String>,
-    /// The lines that go (`- `) and come (`+ `), and a new owner, a new mode or an adoption (`~ `), with secrets hidden. Empty for viewers.
+    /// The diff of the file, with secrets hidden: `- ` marks a removed line and `+ ` an added one. `~ ` marks a new
+    /// owner or mode, or the replacement of an existing file. Empty for callers that may only read.
     pub lines: Vec<String>,
 }
 
@@ -85,13 +86,13 @@ pub struct EstimateView {
     pub basis: EstimateBasis,
 }
 
-/// The basis of an estimate.
+/// Whether an estimated duration comes from measurements or from time-outs.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum EstimateBasis {
-    /// The slowest of the recent runs on this cluster.
+    /// The estimate is the longest of the recently measured durations on this cluster.
     #[default]
     Measured,
-    /// Time-outs, at least for a part that was never measured. The real duration is not longer.
+    /// At least one operation was never measured, so its time-out was used. The estimate is an upper bound.
     TimeOut,
 }
 
@@ -99,15 +100,15 @@ pub enum EstimateBasis {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OutageView {
-    /// The instance.
+    /// The name of the instance that is affected.
     pub object: String,
     /// The node on which the instance ran. None if it is unknown.
     pub node: Option<String>,
-    /// `Promoted` if the instance runs, but is not promoted.
+    /// The role that is missing: `Promoted` if the instance runs but is not promoted. None if it does not run at all.
     pub role: Option<Role>,
     /// Duration of the outage. None if it is unknown, or if `returns` is false.
     pub lasts: Option<EstimateView>,
-    /// False if the instance stays down.
+    /// Whether the instance comes back by itself. False if it stays down.
     pub returns: bool,
     /// `file:line:column` of the resource.
     pub at: Option<String>,
@@ -136,26 +137,28 @@ pub enum Impact {
     Fence,
 }
 
+/// An instance that would have no node, or a resource that would have no promoted replica.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Unplaced {
     pub instance: String,
     pub reason: String,
     pub at: Option<String>,
-    /// `Promoted`: the copies run, and none is promoted. None: it runs nowhere.
+    /// The role that is missing: `Promoted` if the replicas run but none is promoted. None if the instance runs
+    /// nowhere.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub role: Option<Role>,
 }
 
 impl Unplaced {
-    /// What is missing, as a clause.
+    /// The problem and its reason as text, such as "db has no node: …".
     pub fn words(&self) -> String {
         let problem = if self.role.is_some() { "is promoted nowhere" } else { "has no node" };
         format!("{} {problem}: {}", self.instance, self.reason)
     }
 }
 
-/// The findings that `hafen plan --fail-on` can look for.
+/// The effects of a plan that `hafen plan --fail-on` can look for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
 pub enum FailOn {
     /// A running resource is restarted
@@ -201,7 +204,7 @@ pub struct CheckView {
     #[serde(default)]
     pub kind: CheckKind,
     pub diagnostics: Vec<Diagnostic>,
-    /// None if the diagnostics contain errors.
+    /// The plan for the manifests. None if the diagnostics contain errors.
     pub plan: Option<PlanView>,
     /// Why a push would be refused although the manifests are valid, such as too many removals or the loss of the
     /// quorum.
@@ -215,7 +218,7 @@ impl CheckView {
     }
 }
 
-/// All reasons for the place of a resource.
+/// The answer of `hafen why`: why a resource runs where it does, or why it does not run.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WhyView {
@@ -229,10 +232,10 @@ pub struct WhyView {
     /// such small change exists.
     #[serde(default)]
     pub otherwise: Vec<Otherwise>,
-    /// True if there was no time to try all possible changes.
+    /// Whether the search for the changes in `otherwise` ran out of time, so that the list may be incomplete.
     #[serde(default)]
     pub otherwise_cut_short: bool,
-    /// The commits that last changed the lines that this answer names.
+    /// The commits that last changed the manifest lines to which this answer refers.
     #[serde(default)]
     pub commits: Vec<LineCommit>,
 }
@@ -245,11 +248,12 @@ pub struct Otherwise {
     pub changes: Vec<OtherwiseChange>,
 }
 
+/// One change that is needed to move a resource to the requested node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct OtherwiseChange {
     pub what: String,
-    /// `file:line:column`
+    /// The position in the manifests that must be changed, as `file:line:column`.
     pub at: Option<String>,
 }
 
@@ -285,9 +289,9 @@ pub struct WhyInstance {
 #[serde(rename_all = "camelCase")]
 pub struct Contribution {
     pub node: String,
-    /// From -1000000 (never) to 1000000 (always).
+    /// The points that are added to the node's score, from -1000000 (never) to 1000000 (always).
     pub score: i32,
     pub reason: String,
-    /// `file:line:column`, or an event.
+    /// Where this part of the score comes from: a `file:line:column` in the manifests, or an event.
     pub at: Option<String>,
 }

@@ -13,7 +13,7 @@ pub struct Problem {
     pub kind: ProblemKind,
     /// When the problem began, if that is known.
     pub since_ms: Option<u64>,
-    /// The instances that wait until the problem is solved. They have no problem of their own.
+    /// The instances that cannot run until this problem is solved. They are not reported as separate problems.
     pub waiting: Vec<String>,
 }
 
@@ -43,78 +43,82 @@ pub enum ProblemKind {
     },
     /// An instance cannot continue without an operator, and has no recorded failure.
     InstanceBlocked { instance: String, reason: String, suggestion: Option<String> },
-    /// An instance does not run, and waits for something that is not a problem itself.
+    /// An instance does not run. What it waits for is not reported as a separate problem.
     InstanceWaiting { instance: String, reason: String, suggestion: Option<String> },
     /// An instance is being started again after a failure. Only the overview lists this.
     StartRetried { instance: String, node: NodeId, action: Option<ActionKind>, message: String },
     /// Instances of a promotable clone run, but none is promoted.
     NotPromoted { resource: ResourceId, reason: String },
-    /// A node could not take over a resource that runs elsewhere. `probe_text` may be empty.
+    /// A node lacks the agent of a resource, or something that the agent needs, so it could not take the resource over.
+    /// `probe_text` is the agent's explanation, and may be empty.
     AgentMissing { resource: ResourceId, node: NodeId, probe_text: String },
 
     /// A previous primary may have writes that the current one lacks.
     ReplicaDiverged { resource: ResourceId, node: NodeId },
     /// A running replica could not take over from the primary.
     ReplicaBehind { resource: ResourceId, node: NodeId, reason: BehindReason },
-    /// Only the primary runs.
+    /// The primary is the only running replica, so nothing could take over from it.
     NoReplica { resource: ResourceId, primary: NodeId },
-    /// No online node is known to have all writes, so nothing is promoted. `candidate` would lose the fewest.
+    /// No online node is known to have all writes, so no replica is promoted. Promoting the node `candidate` would lose
+    /// the fewest writes.
     NoCurrentReplica { resource: ResourceId, newest_data_on: Option<NodeId>, candidate: NodeId },
 
     /// The latest fencing attempt failed, or its outcome is unknown.
     FencingFailed { node: String },
-    /// These nodes cannot use a fencing device. `reason` is that of the first node.
+    /// The listed nodes cannot use a fencing device. `reason` is the error that the first of them reported.
     DeviceUnusable { device: String, nodes: Vec<String>, reason: String },
     /// Fencing is disabled in a cluster with several nodes that run resources.
     FencingDisabled,
     /// These fencing levels, counted from 1, were neither tested nor declared to work.
     FencingUntested { levels: Vec<(NodeId, u32)> },
 
-    /// The target was not confirmed in time. An earlier target was good.
+    /// The target was not confirmed in time. There is an earlier good commit to roll back to.
     TargetUnconfirmed { reason: String },
     /// The target was not confirmed in time, and no earlier target was good.
     NoGoodTarget { reason: String },
     /// The cluster rolled back from the revision that `main` still points to.
     RolledBack { revision: Revision, reason: String },
-    /// The forge does not accept the statuses of commits.
+    /// The git server (such as GitHub or GitLab) does not accept the commit statuses that hafen reports.
     ForgeUnreachable { provider: Provider, since_ms: u64, reason: String },
 
-    /// A disk of a guest has copies that are unusable or have errors.
+    /// A disk of a guest has replicas that are unusable or have errors.
     DiskFaulty { disk: String, faults: Vec<String> },
     /// An open alarm. `needs_ack` is true if it ends only when an operator acknowledges it.
     Alarm { message: String, needs_ack: bool },
-    /// A condition that the daemon of the answering node reports as a message.
+    /// A warning of the local daemon that exists only as a message, such as a clock that is off.
     Condition { message: String },
 }
 
 /// What is known about a lost node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum NodeLoss {
-    /// It was fenced, and has not joined again.
+    /// The node was fenced, and has not rejoined the cluster.
     Fenced,
-    /// It is heard, but suspect for another reason.
+    /// The node sends heartbeats, but is suspect anyway, for example because a stop failed on it.
     Suspect { reason: String },
-    /// `hafen recover` continued without it. The log counts it as online until `join_grace` has passed.
+    /// `hafen recover` excluded the node. The log counts it as online until `join_grace` has passed.
     LeftBehind { join_grace: Option<Duration> },
-    /// It is not heard, and the cluster deals with that by itself.
+    /// The node's heartbeats are missing. The cluster handles this without an operator.
     NotHeard,
-    /// It is not heard, and the planner has no way to prove that it is off. `reason` follows the node's name.
+    /// The node's heartbeats are missing, and the cluster has no way to prove that it is off. `reason` is the rest of a
+    /// sentence that begins with the node's name.
     NotProvenOff { reason: String },
-    /// It is not heard, and the latest attempt to fence it did not succeed.
+    /// The node's heartbeats are missing, and the latest attempt to fence it did not succeed.
     FencingFailed { error: Option<String> },
 }
 
 /// The latest failure of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum InstanceFailure {
-    /// An action of its agent failed. `nodes` are all nodes whose latest failure is of this action.
+    /// An action of the resource agent failed. `nodes` lists every node on which the instance's latest failure was in
+    /// this action.
     Action { action: ActionKind, nodes: Vec<String>, outcome: String },
-    /// Something else failed, such as a live migration to the node.
+    /// A failure that is not an agent action on this node, such as a failed live migration to the node.
     Other { message: String },
 }
 
 impl ProblemKind {
-    /// The lost node that is the cause.
+    /// The lost node that causes this problem. None if the cause is not a lost node.
     pub fn lost_node(&self) -> Option<&str> {
         match self {
             Self::NodeLost { node, .. } => Some(node),
@@ -122,7 +126,7 @@ impl ProblemKind {
         }
     }
 
-    /// The instance that is the cause.
+    /// The instance that causes this problem. None if the cause is not an instance.
     pub fn instance(&self) -> Option<&str> {
         match self {
             Self::InstanceFailed { instance, .. }

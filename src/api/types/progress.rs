@@ -9,33 +9,33 @@ use std::collections::BTreeSet;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Progress {
     Reached,
-    /// What is still missing, as a text.
+    /// The operation is still in progress. The string says what has yet to happen.
     Missing(String),
     /// The operation cannot continue without an operator.
     Stuck(String),
 }
 
 impl WaitFor {
-    /// Evaluates a status that is at least as new as the operation's log entry.
+    /// How far the cluster is from this condition. `status` must be at least as new as the log entry of the operation.
     pub fn progress(&self, status: &StatusView) -> Progress {
         let rows = status.resources.iter();
         match self {
             Self::Nothing => Progress::Reached,
             Self::NodeEmpty { node } => {
-                let remaining = rows.filter(|row| row.is_active_on(node)).collect();
-                progress_of(remaining, &[], &format!("still on {node}"))
+                let remaining_rows = rows.filter(|row| row.is_active_on(node)).collect();
+                progress_of(remaining_rows, &[], &format!("still on {node}"))
             }
             Self::GoneFrom { instances, node } => {
-                let mut remaining = Vec::new();
+                let mut remaining_rows = Vec::new();
                 for instance in instances {
-                    remaining.extend(rows_of(status, instance).find(|row| row.is_active_on(node)));
+                    remaining_rows.extend(rows_of(status, instance).find(|row| row.is_active_on(node)));
                 }
-                progress_of(remaining, &[], &format!("still on {node}"))
+                progress_of(remaining_rows, &[], &format!("still on {node}"))
             }
             Self::Stopped { resources } => {
-                let remaining =
+                let remaining_rows =
                     rows.filter(|row| row.phase.is_some() && resources.iter().any(|name| name == row.resource()));
-                progress_of(remaining.collect(), &[], "still there")
+                progress_of(remaining_rows.collect(), &[], "still there")
             }
             Self::Started { instances } => start_progress(status, instances),
             Self::RunsOn { instances, node } => move_progress(status, instances, node, None),
@@ -53,8 +53,10 @@ impl WaitFor {
     /// Whether the operation missed its goal: all instances run, but at least one of them is on a wrong node.
     pub fn missed_by(&self, status: &StatusView) -> bool {
         match self {
-            Self::RunsOn { instances, node } => is_any_misplaced(status, instances, |actual| actual != node),
-            Self::GoneFrom { instances, node } => is_any_misplaced(status, instances, |actual| actual == node),
+            Self::RunsOn { instances, node } => is_any_misplaced(status, instances, |actual_node| actual_node != node),
+            Self::GoneFrom { instances, node } => {
+                is_any_misplaced(status, instances, |actual_node| actual_node == node)
+            }
             Self::PromotedOn { .. } => self.progress(status) != Progress::Reached,
             Self::Nothing
             | Self::NodeEmpty { .. }
@@ -65,7 +67,8 @@ impl WaitFor {
         }
     }
 
-    /// Why an instance that should start has no node. None while any other instance may still start.
+    /// If a start cannot complete because an instance has no node: the reason. None while any of the awaited instances
+    /// may still start.
     pub fn without_node(&self, status: &StatusView) -> Option<String> {
         let Self::Started { instances } = self else { return None };
         let mut reason = None;
@@ -82,7 +85,7 @@ impl WaitFor {
     }
 }
 
-/// The rows of one instance. It has two while it moves.
+/// The status rows of one instance. An instance that is moving has two, one for each node.
 fn rows_of<'a>(status: &'a StatusView, instance: &str) -> impl Iterator<Item = &'a ResourceView> {
     status.resources.iter().filter(move |row| row.instance == instance)
 }
@@ -96,8 +99,8 @@ fn has_started(status: &StatusView, name: &str) -> bool {
     rows_named(status, name).any(|row| row.is_running() && row.is_settled())
 }
 
-/// Whether any replica of the resource of `instance` is promoted on a node. A replica that has yet to start there may
-/// get another number than the plan gave it.
+/// Whether any replica of the resource of `instance` is promoted on a node. The replica number is ignored, because a
+/// new replica may get a different number than the plan predicted.
 fn is_promoted_on(status: &StatusView, instance: &str, node: &str) -> bool {
     rows_named(status, resource_of(instance)).any(|row| runs_on(row, node, Some(Role::Promoted)))
 }
@@ -107,7 +110,7 @@ fn runs_on(row: &ResourceView, node: &str, required_role: Option<Role>) -> bool 
     row.is_active_on(node) && row.is_running() && (required_role.is_none() || row.role == required_role)
 }
 
-/// Whether all instances run, and one of them only on wrong nodes.
+/// Whether all instances run, and at least one of them runs only on nodes for which `is_wrong_node` returns true.
 fn is_any_misplaced(status: &StatusView, instances: &[String], is_wrong_node: impl Fn(&str) -> bool) -> bool {
     let mut is_misplaced = false;
     for instance in instances {
@@ -122,23 +125,23 @@ fn is_any_misplaced(status: &StatusView, instances: &[String], is_wrong_node: im
 }
 
 fn start_progress(status: &StatusView, instances: &[String]) -> Progress {
-    let mut remaining = Vec::new();
-    let mut without_row = Vec::new();
+    let mut remaining_rows = Vec::new();
+    let mut unlisted_instances = Vec::new();
     for name in instances.iter().filter(|name| !has_started(status, name)) {
         match rows_named(status, name).next() {
-            Some(row) => remaining.push(row),
-            None => without_row.push(name.as_str()),
+            Some(row) => remaining_rows.push(row),
+            None => unlisted_instances.push(name.as_str()),
         }
     }
-    progress_of(remaining, &without_row, "not started yet")
+    progress_of(remaining_rows, &unlisted_instances, "not started yet")
 }
 
 fn move_progress(status: &StatusView, instances: &[String], node: &str, required_role: Option<Role>) -> Progress {
-    let remaining =
+    let remaining_rows =
         status.resources.iter().filter(|row| instances.contains(&row.instance) && !runs_on(row, node, required_role));
-    let without_row: Vec<&str> =
+    let unlisted_instances: Vec<&str> =
         instances.iter().map(String::as_str).filter(|instance| rows_of(status, instance).next().is_none()).collect();
-    progress_of(remaining.collect(), &without_row, &format!("not on {node} yet"))
+    progress_of(remaining_rows.collect(), &unlisted_instances, &format!("not on {node} yet"))
 }
 
 fn reboot_progress(status: &StatusView, node: &str, previous_boot: &str) -> Progress {
@@ -169,23 +172,23 @@ fn fencing_progress(status: &StatusView, attempt: u64) -> Progress {
     }
 }
 
-/// Reached if nothing is left, stuck if a remaining row is blocked, and otherwise missing. `without_row` are the
-/// instances that the status does not list yet.
-fn progress_of(remaining: Vec<&ResourceView>, without_row: &[&str], state_text: &str) -> Progress {
-    if remaining.is_empty() {
-        if without_row.is_empty() {
+/// Turns the instances that are not done yet into a [`Progress`]: `Reached` if there are none, `Stuck` if one is
+/// blocked, and otherwise `Missing`. `remaining_rows` are their status rows. `unlisted_instances` have no row yet.
+fn progress_of(remaining_rows: Vec<&ResourceView>, unlisted_instances: &[&str], state_text: &str) -> Progress {
+    if remaining_rows.is_empty() {
+        if unlisted_instances.is_empty() {
             return Progress::Reached;
         }
-        return Progress::Missing(format!("{} {state_text}", without_row.join(", ")));
+        return Progress::Missing(format!("{} {state_text}", unlisted_instances.join(", ")));
     }
-    for row in &remaining {
-        // Check `blocked_by` and not the verdict. The verdict `Blocked` may only mean that no other node can run the
-        // instance, which can still be stopped.
+    for row in &remaining_rows {
+        // Check `blocked_by` and not the verdict. The verdict is also `Blocked` if no other node can run the instance,
+        // but that does not prevent a stop.
         if let Some(reason) = &row.blocked_by {
             return Progress::Stuck(format!("{} is blocked: {reason}", row.instance));
         }
     }
     // A moving instance has two rows: one for its present node and one for its next node. Name it once.
-    let names: BTreeSet<&str> = remaining.iter().map(|row| row.instance.as_str()).collect();
+    let names: BTreeSet<&str> = remaining_rows.iter().map(|row| row.instance.as_str()).collect();
     Progress::Missing(format!("{} {state_text}", Vec::from_iter(names).join(", ")))
 }

@@ -12,26 +12,26 @@ pub struct RenderedView {
     pub api_version: ApiVersion,
     pub kind: RenderedKind,
     pub documents: Vec<RenderedDocumentView>,
-    /// Only with `--node`, in place of the documents.
+    /// The rendered configuration files of one node. They are listed only with `--node`, instead of `documents`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub files: Vec<RenderedFileView>,
 }
 
-/// One file of a node, without its secrets.
+/// A configuration file as it is rendered for one node, with secrets hidden.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RenderedFileView {
     pub path: String,
-    /// The owner, such as `Resource/ldap`.
+    /// The manifest that defines the file, such as `Resource/ldap`.
     pub of: String,
-    /// Only for promotable resources.
+    /// The role for which the file was rendered. None unless the resource is promotable.
     pub role: Option<hafen_model::Role>,
     /// User, group and mode: `root:openldap 0640`.
     pub access: String,
     pub text: String,
 }
 
-/// One document.
+/// One manifest after all overlays were applied.
 #[derive(Debug, Clone, PartialEq, Serialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RenderedDocumentView {

@@ -7,7 +7,7 @@ use super::{
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// One file of a tree of manifests.
+/// One manifest file, with its path and its content.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileText {
@@ -16,15 +16,15 @@ pub struct FileText {
     pub text: String,
 }
 
-/// Checks and plans these manifests as if they were pushed now.
+/// A request to check and plan manifests as if they were pushed now.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct CheckRequest {
     pub files: Vec<FileText>,
 }
 
-/// Makes a revision the target. Its objects are in the node's repository, or in git's quarantine while the push is only
-/// checked.
+/// A request to make a commit the target. The commit must be in the node's repository or, during git's pre-receive
+/// hook, in git's quarantine directory.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct PushRequest {
@@ -34,7 +34,7 @@ pub struct PushRequest {
     /// Push options (`allow-removals`, `allow-rewind`, `abandon`).
     #[serde(default)]
     pub options: Vec<String>,
-    /// The folder in which git keeps the objects until its hooks accept them.
+    /// The directory in which git keeps the pushed objects until its hooks accept them.
     #[serde(default)]
     pub quarantine: Option<String>,
 }
@@ -51,7 +51,7 @@ pub struct PushView {
     /// Why the push was refused, or what is unknown about it.
     pub reason: Option<String>,
     pub check: Option<CheckView>,
-    /// What nodes found when they tried the changed files, if it did not refuse the push.
+    /// Problems that nodes found when they checked the changed configuration files, but that did not block the push.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -64,7 +64,7 @@ pub enum PushAnswer {
     Unknown,
 }
 
-/// An operator's temporary wish, which is not written in the manifests.
+/// An instruction from an operator that is not written in the manifests.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", tag = "operation")]
 pub enum Operation {
@@ -89,15 +89,16 @@ pub enum Operation {
     Unmove {
         resource: String,
     },
-    /// Stops the resource, group or clone until `start`, or until the time of the request.
+    /// Stops the resource, group or clone until `hafen start`, or until the expiry given in the request.
     Stop {
         resource: String,
     },
-    /// Ends the stops of a resource, group or clone, and of its members.
+    /// Ends the `Stop` overrides of a resource, group or clone, and of its members.
     Start {
         resource: String,
     },
-    /// Starts, stops and repairs nothing on the node or for the resource. If neither is given: in the whole cluster.
+    /// Begins maintenance of a node or a resource: hafen does not start, stop or recover anything there. If neither is
+    /// given, it covers the whole cluster.
     Maintenance {
         node: Option<String>,
         resource: Option<String>,
@@ -111,7 +112,7 @@ pub enum Operation {
         resource: Option<String>,
         node: Option<String>,
     },
-    /// Accepts no new target, neither by a push nor from the source.
+    /// Suspends deployments: the cluster accepts no new commit, whether it is pushed or fetched from the git server.
     Suspend,
     Resume,
     /// Confirms that the target is good. If a revision is given, it must be the target.
@@ -120,40 +121,43 @@ pub enum Operation {
     },
     /// Returns to the last target that was good.
     Rollback,
-    /// States that the node is off, in its last known boot. The operator is responsible for the truth of this.
+    /// States that the node is powered off. hafen takes this as evidence, so the operator is responsible for its truth.
     ConfirmOff {
         node: String,
-        /// The boot that the operator looked at. Refused if the node has booted again since. None: the last known boot.
+        /// The boot id that the operator saw. The request is refused if the node has rebooted since. None means the
+        /// last known boot.
         #[serde(default)]
         boot: Option<String>,
     },
-    /// An operator has seen the alarms that name this node, resource, group or clone. None: all alarms.
+    /// Acknowledges the alarms that name the node, resource, group or clone `about`. Without `about`, acknowledges all
+    /// alarms.
     Acknowledge {
         about: Option<String>,
     },
-    /// Destroy a disk that no document names.
+    /// Destroys a disk that no manifest refers to any more.
     DestroyDisk {
         disk: String,
     },
-    /// Let the copy on this node count, although the other one may be newer.
+    /// Declares the disk replica on this node to be the valid one, although the other replica may be newer.
     AcceptDisk {
         disk: String,
         node: String,
     },
-    /// Use what lies at the place of a disk, although this cluster did not make it.
+    /// Uses an existing volume or file as this disk, although this cluster did not create it.
     AdoptDisk {
         disk: String,
     },
-    /// Promotes the replica of a clone with `promoteIf` on this node.
+    /// Promotes the replica on this node. The clone must have `promoteIf`.
     #[serde(rename_all = "camelCase")]
     Promote {
         resource: String,
         node: String,
-        /// Also if the replica may lack writes.
+        /// Whether to promote the replica even if it may lack writes.
         #[serde(default)]
         accept_loss: bool,
     },
-    /// Lets a previous primary start again after a loss was accepted, and gives up the writes that only it has.
+    /// Lets a previous primary start again, after another replica was promoted with `acceptLoss`. The writes that only
+    /// the previous primary has are lost.
     Rejoin {
         resource: String,
         node: String,
@@ -167,13 +171,15 @@ pub struct OperateRequest {
     pub reason: String,
     #[serde(default)]
     pub expires_ms: Option<u64>,
-    /// Duration in milliseconds. It takes precedence over `expiresMs`, and does not depend on the client's clock.
+    /// How long the override lasts, in milliseconds. This takes precedence over `expiresMs`, and does not depend on the
+    /// client's clock.
     #[serde(default)]
     pub lasts_ms: Option<u64>,
     /// Only predicts the effects, and changes nothing.
     #[serde(default)]
     pub dry_run: bool,
-    /// Carries out the operation although it is refused as unsafe. Never overrides a refusal by the state machine.
+    /// Whether to carry out the operation even if the preliminary check finds it unsafe. The rules that keep a service
+    /// from running twice still apply.
     #[serde(default)]
     pub force: bool,
 }
@@ -198,7 +204,7 @@ pub struct OperationView {
     pub plan: Option<PlanView>,
 }
 
-/// The condition in a status that shows that an operation has taken effect.
+/// What a client must wait for in the cluster's status, until an operation has taken effect.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", tag = "what")]
 pub enum WaitFor {
@@ -218,7 +224,7 @@ pub enum WaitFor {
     Started { instances: Vec<String> },
     /// The fencing attempt has an outcome.
     Attempt { attempt: u64 },
-    /// The node is online with another boot than this one.
+    /// The node is online again after a reboot, so its boot id differs from `boot`.
     BackAfter { node: String, boot: String },
 }
 
@@ -228,10 +234,10 @@ pub struct FenceRequest {
     pub node: String,
     pub what: FenceKind,
     pub reason: String,
-    /// The fencing level, from 1. None: the first level for a test, all levels for trust.
+    /// The fencing level, from 1. If it is None, a test uses the first level, and `Trust` applies to all levels.
     #[serde(default)]
     pub level: Option<u32>,
-    /// The boot to fence. None: the node's boot when the request arrives.
+    /// The id of the boot to fence. None means the node's current boot when the request arrives.
     #[serde(default)]
     pub boot: Option<String>,
 }
@@ -246,7 +252,7 @@ pub enum FenceKind {
     Trust,
     /// Withdraws the request to fence or test the node.
     Cancel,
-    /// Closes the watchdog of a node that runs nothing.
+    /// Disarms the watchdog of a node that runs nothing.
     Disarm,
     /// Arms the watchdog again.
     Arm,
@@ -264,16 +270,16 @@ pub struct FenceView {
     pub summary: String,
 }
 
-/// Checks the fencing devices now, as the answering node would use them.
+/// A request to check now whether the node that receives it can use the fencing devices of other nodes.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceCheckRequest {
-    /// Only the devices of this node. None: those of all other nodes.
+    /// The node whose fencing devices are checked. None means all other nodes.
     #[serde(default)]
     pub node: Option<String>,
 }
 
-/// What the fencing devices answered to the answering node.
+/// The results of checking the fencing devices from one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FenceCheckView {
@@ -286,7 +292,7 @@ pub struct FenceCheckView {
     pub devices: Vec<DeviceAnswerView>,
 }
 
-/// What a device answered about one node.
+/// The result of asking one fencing device for the power state of one node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct DeviceAnswerView {
@@ -301,7 +307,7 @@ pub struct DeviceAnswerView {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub enum DeviceAnswerState {
-    /// The device answered, and it reads "on" if the node is online.
+    /// The device responded. If the node is online, the device also reported it as powered on.
     Usable,
     Unusable,
     /// The device was not asked, or has not answered yet.
@@ -332,7 +338,7 @@ pub struct TokenView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: TokenKind,
-    /// Secret: whoever has the token can use it.
+    /// The token itself. Keep it secret: whoever has it can use it.
     pub token: String,
     pub role: TokenRoleName,
     pub expires_ms: u64,
@@ -383,7 +389,7 @@ pub enum ShutdownKind {
     /// Drains the node, stops all its services in order, commits `Leave` and ends the daemon. The node stays a member
     /// and joins again when its daemon starts.
     Stop,
-    /// Does the same, and also gives up the node's vote and its place in the cluster.
+    /// Stops the node like `Stop`, and also removes it from the voters and from the cluster's members.
     Leave,
 }
 
@@ -395,13 +401,14 @@ pub struct OutputView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: OutputKind,
-    /// For a group or clone: the instance that failed last, or else ran last.
+    /// The instance whose agent wrote the output. For a group or clone, this is the member that failed last, or else
+    /// the one that ran last.
     pub instance: String,
     /// For a group or clone: the other instances with an output on this node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub others: Vec<String>,
     pub node: String,
-    /// `start`, `monitor`, …
+    /// The action of the agent, such as `start` or `monitor`.
     pub action: String,
     pub at_ms: u64,
     /// How the action ended, such as `exit status 7` or `timed out after 20s`.

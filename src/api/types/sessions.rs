@@ -7,8 +7,9 @@ use serde::{Deserialize, Serialize};
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LoginRequest {
-    /// `NAME <MAIL>`. None: the calling user at this node.
+    /// The git author for commits of this session, as `NAME <MAIL>`. None means the user who sends the request.
     pub author: Option<String>,
+    /// Whether the session may run operations and edit manifests. Otherwise it may only read.
     pub may_act: bool,
     /// How long the session lasts.
     pub ttl_ms: u64,
@@ -20,14 +21,14 @@ pub struct LoginRequest {
 pub struct LoginView {
     pub api_version: ApiVersion,
     pub kind: LoginKind,
-    /// Secret until it is used.
+    /// The URL that signs a browser in. It works once, and must be kept secret until then.
     pub link: String,
     /// SHA-256 of the certificate that the browser will show.
     pub fingerprint: String,
     pub session: SessionView,
 }
 
-/// Who is signed in.
+/// The sessions of the web console, including login links that are not used yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionsView {
@@ -39,18 +40,21 @@ pub struct SessionsView {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SessionView {
-    /// Not a secret.
+    /// The public id of the session, for `hafen sessions --end`. It is not a secret.
     pub id: String,
     /// The user who ran `hafen login`.
     pub user: String,
-    /// Where that was.
+    /// The node on which `hafen login` was run.
     pub node: String,
     pub author: String,
+    /// Whether the session may run operations and edit manifests. Otherwise it may only read.
     pub may_act: bool,
+    /// When the session was created, in ms since 1970.
     pub made_ms: u64,
-    /// When the link expires. None: it was used.
+    /// When the login link expires. None if the link has been used.
     pub link_ends_ms: Option<u64>,
     pub ends_ms: u64,
-    /// It was made while the cluster could not store it. It reads only, and ends with the daemon of its node.
+    /// Whether the session exists only in the memory of its node, because the cluster could not store it. Such a
+    /// session may only read, and ends when that node's daemon stops.
     pub local: bool,
 }

@@ -6,7 +6,7 @@ use hafen_state::{Event, EventKind};
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The whole cluster, as the answering node knows it.
+/// The status of the whole cluster, as known to the node that answers the request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StatusView {
@@ -23,16 +23,18 @@ pub struct StatusView {
     pub summary: String,
     /// The reasons why the cluster is not healthy, the worst first.
     pub problems: Vec<String>,
-    /// The same problems as data. They are not sent, so only the daemon that makes the status has them.
+    /// The entries of `problems` in structured form. They are not serialized, so only the daemon that builds the status
+    /// has them.
     #[serde(skip)]
     pub detected_problems: Vec<super::Problem>,
-    /// Those problems that a lost node or an instance causes. They are not sent: `GET /v1/overview` has them.
+    /// The problems that a lost node or an instance causes. They are not serialized; clients get them from
+    /// `GET /v1/overview`.
     #[serde(skip)]
     pub causes: Vec<super::ProblemView>,
     pub target: Option<TargetView>,
     /// The last target that was good.
     pub last_good: Option<TargetView>,
-    /// The generation of the cluster. `hafen recover` increases it.
+    /// A counter that increases whenever `hafen recover` rebuilds the cluster after a lost quorum. It starts at 0.
     pub generation: u64,
     pub leader: Option<String>,
     pub term: u64,
@@ -42,29 +44,30 @@ pub struct StatusView {
     /// When this status was made.
     pub now_ms: u64,
     pub nodes: Vec<NodeView>,
-    /// Failed instances first, then waiting ones, then those with an action under way, then the rest by name.
+    /// The instances and their nodes. Blocked instances come first, then waiting ones, then those with an action under
+    /// way, then the rest by name.
     pub resources: Vec<ResourceView>,
     /// The latest fencing attempts, the newest first.
     pub fencing: Vec<FencingView>,
-    /// Rendered files with which the target has not taken effect yet, each in a sentence.
+    /// One message for each file set and node where the configuration files of the target are not in effect yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending_files: Vec<String>,
     /// The virtual machines.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub guests: Vec<super::GuestView>,
-    /// Their disks, and those that are kept.
+    /// The disks of the virtual machines, including disks that no manifest refers to any more.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub disks: Vec<super::DiskView>,
-    /// Fencing devices and their scheduled checks, by name.
+    /// The fencing devices and the results of their periodic checks, sorted by name.
     #[serde(default)]
     pub devices: Vec<DeviceView>,
-    /// Groups and clones, by name.
+    /// The groups and clones, sorted by name.
     #[serde(default)]
     pub groups: Vec<GroupView>,
     pub overrides: Vec<OverrideView>,
-    /// The newest alarm first.
+    /// The latest alarms, the newest first.
     pub alarms: Vec<AlarmView>,
-    /// The trial of the target, and the revisions from which the cluster returned.
+    /// The trial of the target, and the commits that were rolled back.
     #[serde(default)]
     pub rollout: RolloutView,
     /// The webhooks that the answering node got since its daemon started. None if there were none.
@@ -81,10 +84,9 @@ pub struct RolloutView {
     pub until_ms: Option<u64>,
     /// Who may confirm the target, or who confirmed it.
     pub by: Option<String>,
-    /// The revision of git's `main`, if the cluster has returned from it.
+    /// The commit at the tip of git's `main`, if the cluster has rolled it back and follows an earlier commit.
     pub tip: Option<String>,
-    /// The revisions from which the cluster returned, the newest first. The same manifests are refused if they come
-    /// again.
+    /// The commits that were rolled back, the newest first. A push of the same manifests is refused.
     pub held: Vec<HeldView>,
 }
 
@@ -95,14 +97,15 @@ pub enum TrialView {
     Off,
     /// The trial is running.
     On,
-    /// The trial is running after a return to this target. There is no earlier target to return to.
+    /// The cluster has rolled back to this commit, which is now on trial. If the trial fails, there is no further
+    /// rollback.
     Returned,
     Passed,
-    /// The target was not confirmed, and there was no good target to return to.
+    /// The target was not confirmed, and there was no good commit to roll back to.
     Failed,
 }
 
-/// A revision from which the cluster returned.
+/// A commit that was rolled back, with the time and the reason.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HeldView {
@@ -111,7 +114,7 @@ pub struct HeldView {
     pub why: String,
 }
 
-/// Counts of the webhooks that announced changes at the source.
+/// How many webhooks from the git server this node has accepted and refused.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WebhookView {
@@ -123,7 +126,7 @@ pub struct WebhookView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WebhookRefusalView {
-    /// By the clock of the answering node.
+    /// When the webhook was refused, by the clock of the node that received it.
     pub at_ms: u64,
     pub why: String,
 }
@@ -133,7 +136,7 @@ pub struct WebhookRefusalView {
 #[serde(rename_all = "camelCase")]
 pub struct GroupView {
     pub name: String,
-    /// The resources in it. A clone of a group has the members of that group.
+    /// The resources in the group or clone. A clone of a group has the members of that group.
     pub members: Vec<String>,
 }
 
@@ -189,7 +192,7 @@ pub struct TargetView {
 #[serde(rename_all = "camelCase")]
 pub struct NodeView {
     pub name: String,
-    /// None if the node has joined but is not in the manifests.
+    /// The role of the node: voter, agent or witness. None if the node has joined but is not in the manifests.
     pub role: Option<NodeRole>,
     pub membership: MembershipView,
     /// When the membership last changed. None if the node never joined.
@@ -202,13 +205,14 @@ pub struct NodeView {
     /// (`hafen keygen`).
     #[serde(default)]
     pub recipient: Option<String>,
-    /// The links as the answering node measures them. Empty for the answering node itself.
+    /// The state of each network link from the answering node to this node. Empty for the answering node itself.
     pub links: Vec<LinkView>,
-    /// When this was last known of the node, if the answering node does not hear it now. None if it is known now.
+    /// When the answering node last received a heartbeat from this node; the other fields may be outdated since then.
+    /// None if they are current.
     #[serde(default)]
     pub last_known_ms: Option<u64>,
-    /// Whether the cluster went on without the node (`hafen recover`). Nobody listens for it any more, and it needs a
-    /// new token to come back.
+    /// Whether `hafen recover` excluded the node from the cluster. Its heartbeats are ignored, and it needs a new token
+    /// to join again.
     #[serde(default)]
     pub left_behind: bool,
     /// Unusual conditions of the node: drained, in maintenance, suspect and why.
@@ -219,7 +223,8 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    /// Whether the node that answers, `by`, hears this node now. It always hears itself.
+    /// Whether the node `by`, which built this status, currently receives heartbeats from this node. Always true for
+    /// `by` itself.
     pub fn is_heard(&self, by: &str) -> bool {
         // A new link counts as up until it has been silent for too long, so also check that it was ever heard.
         self.name == by || self.links.iter().any(|link| link.up && link.last_heard_ms.is_some())
@@ -230,7 +235,7 @@ impl NodeView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LevelView {
-    /// From 1.
+    /// The number of the fencing level, counted from 1.
     pub level: u32,
     pub devices: Vec<String>,
     /// Why the level is trusted to work. None if it was neither tested nor vouched for.
@@ -243,7 +248,8 @@ pub struct LevelView {
 pub struct TrustView {
     /// The operator who vouches for the level, or the event that proved it.
     pub by: String,
-    /// The operator's reason. Empty if the level has worked.
+    /// The reason that the operator gave. Empty if the fencing level is trusted because it has fenced the node
+    /// successfully.
     pub reason: String,
     pub at_ms: u64,
 }
@@ -264,7 +270,7 @@ pub enum MembershipView {
 #[serde(rename_all = "camelCase")]
 pub struct LinkView {
     pub node: String,
-    /// From 0, in the order of the node's addresses.
+    /// The number of the link, counted from 0 in the order of the node's addresses.
     pub link: u32,
     pub address: String,
     pub up: bool,
@@ -272,11 +278,11 @@ pub struct LinkView {
     pub last_heard_ms: Option<u64>,
 }
 
-/// One instance on one node, or on no node.
+/// The status of one instance on one node. An instance that has no node is listed without one.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ResourceView {
-    /// `db`, or `web:1` for a copy of a clone.
+    /// The name of the instance, such as `db`, or `web:1` for a replica of a clone.
     pub instance: String,
     /// The agent of the instance. None if it is not known any more.
     pub agent: Option<String>,
@@ -289,8 +295,7 @@ pub struct ResourceView {
     pub phase: Option<String>,
     /// When this phase or assignment began.
     pub since_ms: Option<u64>,
-    /// When the phase was last known, if the answering node does not hear the instance's node now. None if it is known
-    /// now.
+    /// When `phase` was last known to be true, if the instance's node is out of contact. None if the phase is current.
     #[serde(default)]
     pub last_known_ms: Option<u64>,
     pub verdict: VerdictView,
@@ -315,6 +320,8 @@ impl ResourceView {
     }
 }
 
+/// The planner's conclusion about an instance. `Keep`: nothing needs to change. `Act`: an action is due or in progress.
+/// `Wait`: it waits for something else. `Blocked`: it cannot proceed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum Verdict {
     Keep,
@@ -332,10 +339,11 @@ pub struct VerdictView {
     /// `file:line:column` of the manifest behind the verdict.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub at: Option<String>,
-    /// What an operator can do next, with the command in backticks. None: `hafen why` tells more.
+    /// What an operator can do next, with the command in backticks. None if there is no specific advice; `hafen why`
+    /// then shows more.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub next: Option<String>,
-    /// What holds the instance up. It is not sent: only the daemon that makes the status uses it.
+    /// What blocks or delays the instance. It is not serialized: only the daemon that builds the status uses it.
     #[serde(skip)]
     pub held_up: HeldUp,
 }
@@ -343,18 +351,19 @@ pub struct VerdictView {
 /// What keeps an instance from reaching its desired state.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub enum HeldUp {
-    /// Nothing, or something that concerns this instance alone.
+    /// Nothing blocks the instance, or the reason fits none of the other variants.
     #[default]
     Unrelated,
     /// This resource or instance must run first.
     Dependency(String),
-    /// The named node. `unproven_reason` says why nothing proves that it is off, in words that follow its name.
+    /// The instance waits for the node `name`, which is lost, being drained or not probed yet. If that node cannot be
+    /// proven off, `unproven_reason` says why.
     Node { name: String, unproven_reason: Option<String> },
-    /// No node may run the instance now. A lost node might once it is back.
+    /// No node may run the instance now. That may change when a lost node comes back.
     NoNode,
-    /// An operation failed. The text describes the failure, without the next step.
+    /// An operation of the agent failed. The string describes the failure.
     Failure(String),
-    /// The answering node stopped it, because there is no quorum.
+    /// The local node has stopped the instance, because there is no quorum.
     NoQuorum,
 }
 
@@ -370,9 +379,10 @@ pub struct FencingView {
     pub attempt: u64,
     pub node: String,
     pub action: FencingAction,
-    /// From 1, as in the Node document.
+    /// The fencing level that was used, counted from 1 as in the Node document.
     pub level: u32,
     pub devices: Vec<String>,
+    /// The node that runs the fence agents for this attempt.
     pub executor: String,
     pub reason: String,
     pub started_ms: u64,
@@ -401,7 +411,7 @@ impl AttemptOutcome {
 #[serde(rename_all = "camelCase")]
 pub struct OverrideView {
     pub id: u64,
-    /// `drain`, `move to n2`, …
+    /// The kind of override, such as `drain` or `move to n2`.
     pub what: String,
     pub scope: String,
     pub by: String,

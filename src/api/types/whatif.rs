@@ -13,32 +13,34 @@ pub struct SimulationView {
     pub api_version: ApiVersion,
     #[serde(default)]
     pub kind: SimulationKind,
-    /// The events in their order.
+    /// The simulated events, in the order in which they happen.
     pub story: Vec<StoryLine>,
     pub quorum: QuorumView,
     /// Nodes that were proven off.
     pub fenced: Vec<String>,
-    /// All resources that run at the end.
+    /// The resources that run at the end of the simulation, each with its node and role.
     pub homes: Vec<HomeView>,
     /// Resources that ran at the beginning and have no node at the end.
     pub homeless: Vec<HomelessView>,
     /// Resources that had no node at the beginning and have none at the end.
     #[serde(default)]
     pub homeless_before: Vec<HomelessView>,
-    /// What the simulation does not know, and the option that tells it.
+    /// Notes about inputs that the simulation lacks, such as node attributes. Each names the option that supplies the
+    /// input.
     #[serde(default)]
     pub notes: Vec<String>,
 }
 
+/// One event of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct StoryLine {
-    /// From 1. Between two steps the cluster comes to rest.
+    /// The step of the scenario, counted from 1. The cluster settles before the next step begins.
     pub step: u32,
-    /// From 0 within a step. Events with the same number happen at the same time.
+    /// The round within the step, counted from 0. Events of the same round happen at the same time.
     pub round: u32,
     pub what: StoryWord,
-    /// An instance, a node, or a description of the object.
+    /// What the event concerns: an instance, a node, a fault, or the whole cluster.
     pub object: String,
     pub node: Option<String>,
     pub reason: String,
@@ -46,6 +48,7 @@ pub struct StoryLine {
     pub at: Option<String>,
 }
 
+/// The kind of a simulated event.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum StoryWord {
     /// A simulated fault.
@@ -70,19 +73,22 @@ pub enum StoryWord {
     Arrive,
     /// An operation fails.
     Fail,
-    /// The same events repeat without end.
+    /// The cluster never settles: the same events repeat without end.
     NoEnd,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct QuorumView {
+    /// Whether the cluster still has a quorum.
     pub kept: bool,
     /// Number of voters that hear each other.
     pub votes: u32,
+    /// The total number of voters.
     pub of: u32,
 }
 
+/// The node and the role of a resource at the end of a simulation.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HomeView {
@@ -93,27 +99,30 @@ pub struct HomeView {
     pub stayed: bool,
 }
 
+/// A resource that cannot run, has too few replicas, or cannot be promoted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct HomelessView {
     pub resource: String,
     pub lack: LackView,
-    /// Where the resource is written.
+    /// The position of the resource's manifest, as `file:line:column`.
     pub at: Option<String>,
     /// What keeps the resource from running. Empty if the reason is the lost quorum.
     pub bars: Vec<BarView>,
 }
 
+/// What a resource lacks after a simulated fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 pub enum LackView {
     /// The resource runs nowhere.
     Nowhere,
-    /// Fewer copies run than `enough` demands.
+    /// Fewer replicas run than the clone's `enough` field requires.
     TooFewCopies,
     /// The resource runs, but it is promoted nowhere.
     NotPromoted,
 }
 
+/// One obstacle that keeps a resource from running.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct BarView {
@@ -124,7 +133,7 @@ pub struct BarView {
     pub hint: Option<String>,
 }
 
-/// The losses that a cluster does not survive.
+/// The combinations of lost nodes, racks, links and fencing devices that a cluster would not survive.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SurvivalView {
@@ -134,16 +143,18 @@ pub struct SurvivalView {
     pub kind: SurvivalKind,
     /// The largest number of simultaneous losses that is tried.
     pub survive: u32,
-    /// True if no such loss leaves a resource without a node.
+    /// Whether every resource still has a node after any combination of up to `survive` losses.
     pub survives: bool,
-    /// Number of possible losses. Equivalent losses are tried only once, and `tried` counts those.
+    /// The number of possible combinations of losses.
     pub losses: u64,
+    /// The number of combinations that were simulated. Equivalent combinations are simulated only once.
     pub tried: u64,
     /// Resources that have no node even without a loss.
     pub homeless_before: Vec<HomelessView>,
     /// Losses that leave no majority. A larger loss that contains one of these is not listed.
     pub without_quorum: Vec<LossView>,
-    /// Losses that leave a resource without a node, if no smaller loss within them already does so.
+    /// The combinations of losses that leave a resource without a node. A combination is left out if a part of it
+    /// already has that effect.
     pub found: Vec<LossView>,
 }
 
@@ -152,12 +163,12 @@ pub struct SurvivalView {
 pub struct LossView {
     /// The lost parts, such as `node n1`, `rack a`, `link 0` or `device pdu`.
     pub lost: Vec<String>,
-    /// Other losses with the same effect.
+    /// Other combinations of lost components that have the same effect.
     pub same: Vec<Vec<String>>,
     pub homeless: Vec<HomelessView>,
 }
 
-/// The results of scenarios.
+/// The results of running test scenarios with `hafen simulate`.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct SuiteView {
@@ -197,7 +208,9 @@ pub struct OutagesView {
 pub struct WorstOutageView {
     pub resource: String,
     pub at: Option<String>,
+    /// The longest outage of the resource if its node is lost.
     pub node_lost: WorstView,
+    /// The longest outage of the resource if it fails itself.
     pub fails: WorstView,
     /// `maxOutage` of the resource, if it is set.
     pub most_ms: Option<u64>,
@@ -205,11 +218,12 @@ pub struct WorstOutageView {
     pub allowed: bool,
 }
 
+/// The longest possible outage of a service after one kind of failure.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct WorstView {
-    /// None if the service stays down until an operator acts.
+    /// The length of the outage in milliseconds. None if the service stays down until an operator acts.
     pub total_ms: Option<u64>,
-    /// The sum with its parts, or why the outage has no end.
+    /// The calculation of the outage as text, with the duration of each phase. If the outage has no end, the reason.
     pub sum: String,
 }

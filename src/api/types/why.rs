@@ -16,19 +16,20 @@ pub struct EventWhyView {
     pub index: u64,
     /// One chain for each event of the entry: the event, its cause, the cause of that, and so on.
     pub stories: Vec<Vec<ChainLink>>,
-    /// The commits that last changed the lines that the links name, and the commits that the links name themselves.
+    /// The commits behind the chains of causes: those that last changed the referenced manifest lines, and those that
+    /// the events name.
     pub commits: Vec<LineCommit>,
-    /// True if the cluster followed another revision at that time. The lines are those of the present revision.
+    /// Whether the target has changed since the event. Positions in the manifests always refer to the current target.
     pub manifests_changed_since: bool,
 }
 
-/// One event of a chain.
+/// One event in a chain of causes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct ChainLink {
     pub event: EventView,
-    /// True if the log does not name this event as the cause of the event before it in the list. It is then only the
-    /// latest event that could be the cause.
+    /// Whether this event is only the likely cause of the previous list entry. The log records no cause for that entry,
+    /// so the latest event that could be the cause was chosen.
     pub likely: bool,
     /// The part of the manifests that explains the event.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -38,12 +39,12 @@ pub struct ChainLink {
     pub revision: Option<String>,
 }
 
-/// A part of the manifests, and its place.
+/// A reference to a part of the manifests: its description and its position.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct RuleView {
     pub what: String,
-    /// `file:line:column`
+    /// The position in the manifests, as `file:line:column`.
     pub at: String,
 }
 
@@ -51,12 +52,12 @@ pub struct RuleView {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct LineCommit {
-    /// `file:line:column` as in the answer, or the digits of a revision that the answer names.
+    /// What the commit was looked up for: a `file:line:column`, or an abbreviated commit hash.
     pub at: String,
     pub revision: String,
-    /// `Name <address>`, as the commit says. Only a signature proves it.
+    /// The author of the commit, as `Name <address>`. It is not verified unless the commit is signed.
     pub author: String,
-    /// The first line of the message.
+    /// The first line of the commit message.
     pub subject: String,
     /// Time of the change in seconds since 1970, by the clock of its author.
     pub time: i64,
@@ -71,24 +72,24 @@ pub struct FileWhyView {
     #[serde(default)]
     pub kind: FileWhyKind,
     pub path: String,
-    /// The target.
+    /// The commit that the cluster follows.
     pub revision: String,
     /// Whether all nodes that get the file report that it is as the target says.
     pub as_desired: bool,
-    /// More than one only if they have no node in common.
+    /// The file sets that contain the path. There are several only if they apply to different nodes.
     pub owners: Vec<FileOwner>,
 }
 
-/// The set that a file belongs to.
+/// The file set to which a rendered file belongs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct FileOwner {
-    /// Such as `Resource/ldap`.
+    /// The manifest that defines the file set, such as `Resource/ldap`.
     pub of: String,
-    /// `file:line:column` of that document.
+    /// `file:line:column` of the manifest that defines the file set.
     pub at: Option<String>,
-    /// The template, or the manifest that holds its text.
+    /// The path of the template file. For an inline template, the path of the manifest that contains it.
     pub template: String,
-    /// How the set stands on each of its nodes, in a sentence.
+    /// The status of the file set on each of its nodes, as one sentence per node.
     pub nodes: Vec<String>,
 }

@@ -13,16 +13,19 @@ use std::collections::BTreeSet;
 const DURATION_CHOICES: [(&str, &str); 5] =
     [("15m", "15 minutes"), ("2h", "2 hours"), ("8h", "8 hours"), ("1d", "a day"), ("7d", "a week")];
 
-/// What an operator can do in the console. It is encoded in the query of a link, and in the fields of the form.
+/// An action that an operator can take in the console. It is encoded in the query of a link, and in the fields of the
+/// form.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(untagged)]
 pub enum ConsoleAction {
     Operate(Operation),
     Fence {
+        /// The name of the node to fence.
         fence: String,
     },
     /// Makes a commit the target again after a rollback.
     Retry {
+        /// The hash of the commit that was rolled back.
         retry: String,
     },
 }
@@ -31,6 +34,7 @@ pub enum ConsoleAction {
 #[serde(default)]
 pub struct ActionOptions {
     pub reason: String,
+    /// How long the override lasts, such as `2h`. Empty for no limit.
     pub until: String,
     pub force: bool,
     /// The id of the preview that the operator has seen.
@@ -57,9 +61,9 @@ impl ConsoleAction {
         link("/act", self)
     }
 
-    /// The action that reverses this one. Call it before this one is carried out, because it reads the current
-    /// placement.
-    pub fn undo(&self, current: &CachedStatus, options: &ActionOptions) -> Option<Self> {
+    /// The action that would undo this action, if there is one. Call this before carrying out the action, because it
+    /// reads where the resources run now.
+    pub fn undo(&self, cached_status: &CachedStatus, options: &ActionOptions) -> Option<Self> {
         let operation = match self.clone() {
             Self::Operate(operation) => operation,
             Self::Retry { .. } => return Some(Self::Operate(Operation::Rollback)),
@@ -68,19 +72,23 @@ impl ConsoleAction {
         Some(Self::Operate(match operation {
             Operation::Drain { node } => Operation::Undrain { node },
             Operation::Undrain { node } => Operation::Drain { node },
-            Operation::Move { resource, .. } => match row_of(&current.overview.map, &resource).and_then(current_node) {
-                Some(from) => Operation::Move { to: from.clone(), resource },
-                None if options.until.is_empty() => return None,
-                None => Operation::Unmove { resource },
-            },
+            Operation::Move { resource, .. } => {
+                match row_of(&cached_status.overview.map, &resource).and_then(current_node) {
+                    Some(from) => Operation::Move { to: from.clone(), resource },
+                    None if options.until.is_empty() => return None,
+                    None => Operation::Unmove { resource },
+                }
+            }
             Operation::Ban { resource, .. } => Operation::Unmove { resource },
             Operation::Stop { resource } => Operation::Start { resource },
-            Operation::Start { resource } if is_stopped(current, &resource) => Operation::Stop { resource },
+            Operation::Start { resource } if is_stopped(cached_status, &resource) => Operation::Stop { resource },
             Operation::Maintenance { node, resource } => Operation::EndMaintenance { node, resource },
             Operation::EndMaintenance { node, resource } => Operation::Maintenance { node, resource },
             Operation::Suspend => Operation::Resume,
             Operation::Resume => Operation::Suspend,
-            Operation::Rollback => return current.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() }),
+            Operation::Rollback => {
+                return cached_status.state.git_tip().map(|tip| Self::Retry { retry: tip.to_string() });
+            }
             Operation::Start { .. }
             | Operation::Unmove { .. }
             | Operation::Cleanup { .. }
@@ -96,9 +104,9 @@ impl ConsoleAction {
     }
 }
 
-/// Whether an operator has stopped this very resource, group or clone.
-pub fn is_stopped(current: &CachedStatus, name: &str) -> bool {
-    current
+/// Whether there is a `Stop` override for exactly this name. A stop of an enclosing group or clone does not count.
+pub fn is_stopped(cached_status: &CachedStatus, name: &str) -> bool {
+    cached_status
         .state
         .overrides
         .values()
@@ -129,14 +137,14 @@ fn move_targets<'a>(map: &'a MapView, row: &'a MapRow) -> impl Iterator<Item = &
     nodes.filter(|name| Some(*name) != current_node(row))
 }
 
-/// The address of the form that moves a resource.
+/// The URL of the form that moves a resource. None if there is no other node to move it to.
 pub fn move_link(map: &MapView, row: &MapRow) -> Option<String> {
     let to = move_targets(map, row).next()?.clone();
     Some(ConsoleAction::Operate(Operation::Move { resource: row.moves_with.clone(), to }).link())
 }
 
 pub fn action_page(
-    current: &CachedStatus,
+    cached_status: &CachedStatus,
     action: &ConsoleAction,
     options: &ActionOptions,
     preview: &Result<ActionPreview, ApiError>,
@@ -153,7 +161,7 @@ pub fn action_page(
     let can_force = matches!(action, ConsoleAction::Operate(Drain { .. } | Move { .. } | Ban { .. } | Stop { .. }));
     let is_unsafe = options.force || preview.as_ref().is_err_and(|error| error.code == ErrorCode::Unsafe);
     let hidden_fields: Vec<(String, String)> = serde_urlencoded::from_str(&link("", action)[1..]).unwrap_or_default();
-    let map = &current.overview.map;
+    let map = &cached_status.overview.map;
     let main = html! {
         form #act .plan.act method="post" action="/act" {
             h1 #act-is { (label) }
@@ -221,7 +229,7 @@ pub fn action_page(
                 button.b.main disabled[preview.is_err()] { (label) }
                 button.b.without-script formmethod="get" formnovalidate { "Plan again" }
                 a.b.leave href="/" { "Leave it" }
-                @if action.undo(current, options).is_none() { small { "This cannot be undone." } }
+                @if action.undo(cached_status, options).is_none() { small { "This cannot be undone." } }
             }
         }
     };

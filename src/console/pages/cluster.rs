@@ -21,10 +21,12 @@ use hafen_model::OverrideId;
 use hafen_state::Event;
 use maud::{Markup, html};
 
-/// How many events to read, so that enough remain after the minor ones are filtered out.
+/// How many events are loaded for the start page. Minor events are filtered out later, so this is far more than the
+/// page shows.
 pub const MAX_EVENTS_READ: usize = 300;
 
-/// Whether the last column of the map says what the loss of a node would do.
+/// Whether the service map gets a column with each service's outage after the loss of a node. Only a small cluster
+/// without an incident gets it.
 pub fn shows_losses(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
     let is_small = overview.map.rows.len() <= MAX_UNFOLDED_ROWS && overview.map.nodes.len() <= MAX_UNFOLDED_COLUMNS;
     is_small && status.leader.is_some() && status.causes.is_empty() && overview.under_way.is_empty()
@@ -32,15 +34,15 @@ pub fn shows_losses(CachedStatus { status, overview, .. }: &CachedStatus) -> boo
 
 pub fn cluster_page(
     ctx: PageContext<'_>,
-    evidence: Option<&FailureDetails>,
+    failure_details: Option<&FailureDetails>,
     losses: Option<&LossesView>,
     events: &[Event],
     history: &History,
 ) -> Page {
-    let CachedStatus { status, overview, .. } = ctx.current;
+    let CachedStatus { status, overview, .. } = ctx.cached_status;
     let lacks_quorum = status.health == Health::NoQuorum;
-    let failure_evidence = if has_failed(overview) { evidence } else { None };
-    let top = html! {
+    let shown_failure_details = if has_failed(overview) { failure_details } else { None };
+    let top_section = html! {
         (headline(ctx))
         @if lacks_quorum { (no_quorum_advice(ctx)) } @else {
             (other_notes(ctx))
@@ -50,9 +52,9 @@ pub fn cluster_page(
                 } @else if !overview.under_way.is_empty() {
                     (timeline::pending_actions(&overview.under_way))
                 }
-                @if let Some(evidence) = failure_evidence {
-                    @let suspect = evidence.suspect_word();
-                    .stack { (evidence.output_section(ctx, suspect)) (evidence.manifest_section(ctx, suspect)) }
+                @if let Some(details) = shown_failure_details {
+                    @let word = details.suspect_word();
+                    .stack { (details.output_section(ctx, word)) (details.manifest_section(ctx, word)) }
                 }
             }
         }
@@ -68,16 +70,22 @@ pub fn cluster_page(
             p.key { (ctx.operation_link("", Operation::Maintenance { node: None, resource: None })) }
         }
     };
-    let main = layout(top, map, timeline::timeline(ctx, history, None), timeline::event_list(ctx, events.iter().rev()));
+    let main = arrange_start_page(
+        top_section,
+        map,
+        timeline::timeline(ctx, history, None),
+        timeline::event_list(ctx, events.iter().rev()),
+    );
     Page {
         is_incomplete: losses.is_some_and(|losses| !losses.untried.is_empty()),
         ..Page::new(&overview.verdict, "/", main)
     }
 }
 
-/// The last column of the map, which answers the most pressing question about each service.
+/// Chooses the last column of the service map. Depending on the cluster's state, it shows each service's outage after a
+/// node loss, the time until its actions finish, or since when it is down.
 fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Option<ExtraColumn<'a>> {
-    let CachedStatus { status, overview, .. } = ctx.current;
+    let CachedStatus { status, overview, .. } = ctx.cached_status;
     if status.health == Health::NoQuorum {
         None
     } else if let Some(losses) = losses {
@@ -102,7 +110,7 @@ fn time_until_done(overview: &OverviewView, row: &MapRow) -> Option<String> {
     actions.map(|action| action.ends).max().map(format_estimate)
 }
 
-/// When the first problem began that affects a service.
+/// Since when a service is down: the start time of the worst problem that affects it.
 fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
     for problem in &overview.problems {
         if problem.instance.iter().chain(&problem.affects).any(|instance| resource_of(instance) == row.name) {
@@ -112,13 +120,14 @@ fn down_since_ms(overview: &OverviewView, row: &MapRow) -> Option<u64> {
     None
 }
 
-/// The start page as it was at an earlier time. It has no problems and no actions, because the history lacks them.
+/// The start page as it was at an earlier time. It shows no problems and no actions, because the history does not
+/// record them.
 pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, ApiError> {
     let index = requested_index(ctx.query, history);
-    let past_overview = history.overview_at(index, ctx.current.overview.map.clone())?;
+    let past_overview = history.overview_at(index, ctx.cached_status.overview.map.clone())?;
     let position = history.position_of(index);
-    let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.current.status.now_ms));
-    let top = verdict_header(
+    let title = format!("As it was at {}", format_time(past_overview.at_ms, ctx.cached_status.status.now_ms));
+    let top_section = verdict_header(
         "held",
         &title,
         html! { p { (with_code_spans(&past_overview.verdict)) } .row { a.b href="/" { "Back to now" } } },
@@ -128,8 +137,8 @@ pub fn historical_page(ctx: PageContext<'_>, history: &History) -> Result<Page, 
     Ok(Page::new(
         &title,
         "/",
-        layout(
-            top,
+        arrange_start_page(
+            top_section,
             map,
             timeline::timeline(ctx, history, position),
             timeline::event_list(ctx, events.take(MAX_EVENTS_READ)),
@@ -147,10 +156,10 @@ fn requested_index(query: &PageQuery, history: &History) -> u64 {
     delta.map_or(0, |delta| delta.index)
 }
 
-/// Arranges the parts of the page. The element tree is the same at every time, so that the slider of the timeline
-/// survives an update while it is dragged.
-fn layout(top: Markup, map: Markup, timeline: Markup, events: Markup) -> Markup {
-    html! { div { (top) } .two.below { div { div { (map) } (timeline) } (events) } }
+/// Arranges the parts of the start page. The current and the historical page have the same element tree, so that an
+/// update does not replace the timeline's slider while it is dragged.
+fn arrange_start_page(top_section: Markup, map: Markup, timeline: Markup, events: Markup) -> Markup {
+    html! { div { (top_section) } .two.below { div { div { (map) } (timeline) } (events) } }
 }
 
 /// Whether a problem keeps a service from running.
@@ -159,7 +168,7 @@ fn has_service_down(overview: &OverviewView) -> bool {
 }
 
 fn headline(ctx: PageContext<'_>) -> Markup {
-    let CachedStatus { status, overview, .. } = ctx.current;
+    let CachedStatus { status, overview, .. } = ctx.cached_status;
     let icon = match status.health {
         Health::NoQuorum => "fail",
         _ if has_service_down(overview) => "fail",
@@ -168,16 +177,18 @@ fn headline(ctx: PageContext<'_>) -> Markup {
         Health::Unconfigured => "held",
         Health::Degraded => "warn",
     };
-    // The list of steps or of pending actions below would repeat the next step.
+    // Leave out the next step if the page lists suggested steps or pending actions below the headline, which would
+    // repeat it.
     let has_details = !overview.steps.is_empty() || !overview.under_way.is_empty();
-    let next_step = if has_details { None } else { overview.problems.first().and_then(|first| first.next.as_deref()) };
+    let next_step =
+        if has_details { None } else { overview.problems.first().and_then(|problem| problem.next.as_deref()) };
     let explanation = html! {
         @match (status.health, overview.problems.first()) {
             (Health::NoQuorum, _) => "It hears too few of the others to decide anything. They may go on without it.",
             (Health::Unconfigured, _) => {
                 "Push them with git to " code { (status.node) ":/var/lib/hafen/repo.git" } "."
             }
-            (_, Some(first)) => (problem_text(ctx, first, next_step)),
+            (_, Some(first_problem)) => (problem_text(ctx, first_problem, next_step)),
             (_, None) => { (status.summary_details()) "." @if overview.steps.is_empty() { " Nothing to do." } }
         }
     };
@@ -195,13 +206,13 @@ fn problem_text(ctx: PageContext<'_>, problem: &ProblemView, next_step: Option<&
     }
 }
 
-/// The problems after the first one, the overrides, and the trial of the target.
+/// The notes below the headline: all problems but the worst one, the overrides, and the trial of the target.
 fn other_notes(ctx: PageContext<'_>) -> Markup {
-    let CachedStatus { status, overview, state, .. } = ctx.current;
+    let CachedStatus { status, overview, state, .. } = ctx.cached_status;
     html! {
         .notes {
-            @for other in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) {
-                p { (icon("warn")) " " (problem_text(ctx, other, other.next.as_deref())) }
+            @for other_problem in overview.problems.iter().take(MAX_ITEMS_SHOWN).skip(1) {
+                p { (icon("warn")) " " (problem_text(ctx, other_problem, other_problem.next.as_deref())) }
             }
             (overflow_note(overview.problems.len(), MAX_ITEMS_SHOWN))
             @for override_ in status.overrides.iter().take(MAX_ITEMS_SHOWN) {
@@ -230,7 +241,7 @@ fn other_notes(ctx: PageContext<'_>) -> Markup {
 fn step_list(ctx: PageContext<'_>) -> Markup {
     html! {
         ol.steps aria-label="What to do" {
-            @for (index, step) in ctx.current.overview.steps.iter().enumerate() {
+            @for (index, step) in ctx.cached_status.overview.steps.iter().enumerate() {
                 @let action_link = step.operation.clone().map(|operation| ConsoleAction::Operate(operation).link());
                 @let href = action_link.or(step.at.as_deref().map(edit_link));
                 li {
@@ -245,9 +256,9 @@ fn step_list(ctx: PageContext<'_>) -> Markup {
     }
 }
 
-/// What to do without a quorum.
+/// Renders the advice for an operator when this node has no quorum.
 fn no_quorum_advice(ctx: PageContext<'_>) -> Markup {
-    let CachedStatus { status, state, .. } = ctx.current;
+    let CachedStatus { status, state, .. } = ctx.cached_status;
     let other_voters =
         status.nodes.iter().filter(|node| node.name != status.node && status.voters.contains(&node.name));
     let heard_count =

@@ -1,4 +1,5 @@
-//! The list of manifests, and the editor, which shows a document as text or as a form beside its diff and its plan.
+//! The list of manifests, and the editor. The editor shows a manifest as text or as a form, next to the diff and the
+//! plan of the edit.
 
 use super::layout::Page;
 use super::widgets::{
@@ -19,16 +20,16 @@ use std::collections::BTreeMap;
 
 pub const MAX_COMMITS_SHOWN: usize = 20;
 
-/// The query of the page.
+/// The URL query of the editor page.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct EditQuery {
-    /// A line in the document to edit. None: the whole file is edited.
+    /// A line number that selects the YAML document to edit within the file. None means the whole file.
     pub at: Option<u32>,
     /// Whether the document is shown as a form instead of as text.
     pub form: Option<bool>,
-    /// The editor starts with the text of this revision.
+    /// An earlier commit from which the editor takes the file's initial text.
     pub from: Option<String>,
-    /// The file is not in git yet.
+    /// Whether the file is new, and not in git yet.
     pub new: Option<bool>,
 }
 
@@ -42,19 +43,19 @@ impl EditQuery {
 pub struct EditDraft<'a> {
     pub file: &'a TextView,
     pub query: &'a EditQuery,
-    /// The fields of the form.
+    /// The submitted fields of the editor's HTML form, by name.
     pub form_fields: &'a BTreeMap<String, String>,
-    /// The file after the edit.
+    /// The complete text of the file after the edit.
     pub text: &'a str,
     /// The result of checking the edit. None: the text is unchanged.
     pub outcome: Option<&'a Result<EditOutcome, ApiError>>,
     pub session: &'a SessionView,
 }
 
-pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page {
-    let files = documents_by_file(current);
-    let can_roll_back = current.status.last_good.as_ref().is_some_and(|last_good| {
-        current.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
+pub fn manifest_list_page(cached_status: &CachedStatus, history: &HistoryView) -> Page {
+    let files = documents_by_file(cached_status);
+    let can_roll_back = cached_status.status.last_good.as_ref().is_some_and(|last_good| {
+        cached_status.status.target.as_ref().is_some_and(|target| target.revision != last_good.revision)
     });
     let rollback_link = html! {
         @if can_roll_back {
@@ -67,7 +68,7 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
         ol.events {
             @for commit in &history.commits {
                 li {
-                    (time_element((commit.time as u64).saturating_mul(1_000), current.status.now_ms))
+                    (time_element((commit.time as u64).saturating_mul(1_000), cached_status.status.now_ms))
                     div {
                         (commit.subject)
                         small {
@@ -102,10 +103,11 @@ pub fn manifest_list_page(current: &CachedStatus, history: &HistoryView) -> Page
     Page::new("Manifests", "/edit", main)
 }
 
-/// The files of the target, each with the names of its documents by line. Templates have no documents.
-fn documents_by_file(current: &CachedStatus) -> BTreeMap<&str, BTreeMap<u32, &str>> {
+/// The files of the target. For each file, the names of its YAML documents, keyed by line number. Template files have
+/// no documents.
+fn documents_by_file(cached_status: &CachedStatus) -> BTreeMap<&str, BTreeMap<u32, &str>> {
     let mut files: BTreeMap<&str, BTreeMap<u32, &str>> = BTreeMap::new();
-    let Some(spec) = current.state.spec() else { return files };
+    let Some(spec) = cached_status.state.spec() else { return files };
     // A template with `#` in its name is written inline in a manifest, and has no file of its own.
     for path in spec.files.templates.keys().filter(|path| !path.contains('#')) {
         files.insert(path.as_str(), BTreeMap::new());
@@ -139,8 +141,8 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
             .stack {
                 @if is_form {
                     .form {
-                        @for (number, field) in excerpt.fields().iter().enumerate() {
-                            @let name = format!("v{number}");
+                        @for (field_index, field) in excerpt.fields().iter().enumerate() {
+                            @let name = format!("v{field_index}");
                             label {
                                 (field.name)
                                 input name=(name) value=(form_fields.get(&name).unwrap_or(&field.value))
@@ -185,15 +187,17 @@ fn diff_table(old: &str, new: &str) -> Markup {
 /// What the edit would do, with the button that applies it.
 fn plan_section(draft: &EditDraft<'_>) -> Markup {
     let EditDraft { form_fields, outcome, session, file, .. } = draft;
-    let checked = outcome.and_then(|outcome| outcome.as_ref().ok());
+    let edit_outcome = outcome.and_then(|outcome| outcome.as_ref().ok());
     let empty_view = EditView::default();
-    let EditView { check, needs_signature, forge, .. } = checked.map_or(&empty_view, |checked| &checked.view);
+    let EditView { check, needs_signature, forge, .. } =
+        edit_outcome.map_or(&empty_view, |edit_outcome| &edit_outcome.view);
     let plan_id = check.plan.as_ref().and_then(|plan| plan.id.as_ref());
     let plan_changed =
         plan_id.is_some() && form_fields.get("apply").is_some_and(|shown_plan_id| Some(shown_plan_id) != plan_id);
-    // A changed plan is also a refusal, but the page explains it in its own words.
+    // The daemon refuses an edit whose plan has changed. The page has its own message for that case, so hide the
+    // refusal.
     let refusal_reason = if plan_changed { None } else { check.refusal.as_deref() };
-    let offered_waiver = if plan_changed { None } else { checked.and_then(|checked| checked.waiver) };
+    let offered_waiver = if plan_changed { None } else { edit_outcome.and_then(|edit_outcome| edit_outcome.waiver) };
     let findings = check.diagnostics.iter().filter(|finding| {
         if check.has_errors() { finding.severity == Severity::Error } else { finding.file == file.path }
     });
@@ -251,7 +255,8 @@ fn waiver_label(waiver: PushWaiver) -> &'static str {
     }
 }
 
-/// Explains how to deliver a commit that the console could not deliver itself.
+/// The page for a commit that the console could not apply, for example because it must be signed. It offers the commit
+/// as a patch or a branch.
 pub fn proposal_page(view: &EditView) -> Page {
     let title = "The change is proposed, and does not count yet";
     let patch = view.patch.as_deref().unwrap_or_default();

@@ -8,7 +8,8 @@ use maud::{Markup, html};
 
 /// How many of the last lines of an output are shown. `hafen output` has all.
 const MAX_OUTPUT_LINES: usize = 12;
-/// Shorter words appear in both texts by chance.
+/// The minimum length of a word that is highlighted as a possible cause of a failure. Shorter words appear in both the
+/// agent's output and the manifest by chance.
 const MIN_WORD_LEN: usize = 4;
 
 pub struct FailureDetails {
@@ -31,26 +32,27 @@ pub struct ManifestExcerpt {
 }
 
 impl ManifestExcerpt {
-    fn commit_of_line(&self, number: u32) -> Option<&LineCommit> {
-        self.commits.iter().find(|commit| parse_location(&commit.at).is_some_and(|(_, line)| line == number))
+    fn commit_of_line(&self, line_number: u32) -> Option<&LineCommit> {
+        self.commits.iter().find(|commit| parse_location(&commit.at).is_some_and(|(_, line)| line == line_number))
     }
 
-    /// The commit of a line, unless the line above has the same one.
-    fn commit_starting_at(&self, number: u32) -> Option<&LineCommit> {
-        let previous_revision = self.commit_of_line(number - 1).map(|commit| &commit.revision);
-        self.commit_of_line(number).filter(|commit| Some(&commit.revision) != previous_revision)
+    /// The commit that last changed a line. None if the same commit also changed the line above, so that it is shown
+    /// only once.
+    fn commit_starting_at(&self, line_number: u32) -> Option<&LineCommit> {
+        let previous_revision = self.commit_of_line(line_number - 1).map(|commit| &commit.revision);
+        self.commit_of_line(line_number).filter(|commit| Some(&commit.revision) != previous_revision)
     }
 
     /// All lines, with the commits that last changed them.
     fn blame_table(&self, ctx: PageContext<'_>) -> Markup {
         html! {
             table.lines {
-                @for (number, text) in &self.lines {
+                @for (line_number, text) in &self.lines {
                     tr {
                         td.by {
-                            @if let Some(commit) = self.commit_starting_at(*number) { (commit_label(ctx, commit)) }
+                            @if let Some(commit) = self.commit_starting_at(*line_number) { (commit_label(ctx, commit)) }
                         }
-                        td.no { (number) }
+                        td.no { (line_number) }
                         td { (text) }
                     }
                 }
@@ -58,15 +60,15 @@ impl ManifestExcerpt {
         }
     }
 
-    /// The line with the suspect word, and the lines above and below it.
-    fn lines_around(&self, suspect: SuspectWord<'_>) -> Markup {
+    /// Renders the manifest line that probably caused the failure, with the lines above and below it.
+    fn lines_around(&self, suspect_word: SuspectWord<'_>) -> Markup {
         html! {
             table.lines {
-                @for (number, text) in self.lines.iter().filter(|(number, _)| number.abs_diff(suspect.line) <= 1) {
-                    @let is_suspect = *number == suspect.line;
+                @for (line_number, text) in self.lines.iter().filter(|(line, _)| line.abs_diff(suspect_word.line) <= 1) {
+                    @let is_suspect = *line_number == suspect_word.line;
                     tr.hot[is_suspect] {
-                        td.no { (number) }
-                        td { @if is_suspect { (highlight_word(text, Some(suspect))) } @else { (text) } }
+                        td.no { (line_number) }
+                        td { @if is_suspect { (highlight_word(text, Some(suspect_word))) } @else { (text) } }
                     }
                 }
             }
@@ -75,7 +77,8 @@ impl ManifestExcerpt {
 }
 
 impl FailureDetails {
-    /// The most likely cause in the `spec` of the manifest. The most recently changed line wins, then the longest word.
+    /// Guesses which value in the manifest caused the failure: a word under `spec` that also appears in the agent's
+    /// output. The most recently changed line wins, then the longest word.
     pub fn suspect_word(&self) -> Option<SuspectWord<'_>> {
         let output = &self.output.as_ref().ok()?.output;
         let document = self.excerpt.as_ref().ok()?;
@@ -95,8 +98,8 @@ impl FailureDetails {
         })
     }
 
-    /// The last lines of the output.
-    pub fn output_section(&self, ctx: PageContext<'_>, suspect: Option<SuspectWord<'_>>) -> Markup {
+    /// Renders the last lines of the agent's output.
+    pub fn output_section(&self, ctx: PageContext<'_>, suspect_word: Option<SuspectWord<'_>>) -> Markup {
         let output = match &self.output {
             Ok(output) => output,
             Err(error) => {
@@ -108,34 +111,35 @@ impl FailureDetails {
         let subtitle =
             html! { (output.action) " on " (output.node) ", " (ctx.time(output.at_ms)) ": " (output.status) };
         let body = html! {
-            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, suspect)) } }
+            @if tail.is_empty() { p.soft { "Nothing." } } @else { pre.words { (highlight_word(&tail, suspect_word)) } }
         };
         section(&format!("What {} said", output.instance), subtitle, body)
     }
 
-    /// The manifest. With a suspect word, only the lines around it are shown.
-    pub fn manifest_section(&self, ctx: PageContext<'_>, suspect: Option<SuspectWord<'_>>) -> Markup {
+    /// Renders the resource's manifest. If a word is suspected of causing the failure, only the lines around it are
+    /// shown.
+    pub fn manifest_section(&self, ctx: PageContext<'_>, suspect_word: Option<SuspectWord<'_>>) -> Markup {
         let document = match &self.excerpt {
             Ok(document) => document,
             Err(error) => {
                 return section("Its lines in git", html! {}, html! { p.soft { (with_code_spans(&error.message)) } });
             }
         };
-        let table = match suspect {
-            Some(suspect) => document.lines_around(suspect),
+        let table = match suspect_word {
+            Some(suspect_word) => document.lines_around(suspect_word),
             None => document.blame_table(ctx),
         };
-        let suspect_commit = suspect.and_then(|suspect| document.commit_of_line(suspect.line));
+        let suspect_commit = suspect_word.and_then(|suspect_word| document.commit_of_line(suspect_word.line));
         let subtitle = html! {
             @if let Some(commit) = suspect_commit { "“" (commit.subject) "” " (commit_label(ctx, commit)) }
             @else { "Edit " (ctx.location_link(Some(&document.location))) }
         };
-        section(if suspect.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
+        section(if suspect_word.is_some() { "Where that is written" } else { "Its lines in git" }, subtitle, table)
     }
 }
 
-fn highlight_word(text: &str, suspect: Option<SuspectWord<'_>>) -> Markup {
-    let Some(SuspectWord { word, .. }) = suspect else { return html! { (text) } };
+fn highlight_word(text: &str, suspect_word: Option<SuspectWord<'_>>) -> Markup {
+    let Some(SuspectWord { word, .. }) = suspect_word else { return html! { (text) } };
     html! { @for (index, part) in text.split(word).enumerate() { @if index > 0 { mark { (word) } } (part) } }
 }
 

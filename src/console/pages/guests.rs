@@ -26,12 +26,12 @@ fn guest_disks<'a>(
     ctx: PageContext<'a>,
     guest: &'a GuestView,
 ) -> impl Iterator<Item = (&'a String, Option<&'a DiskView>)> {
-    guest.disks.iter().map(|name| (name, ctx.current.status.disks.iter().find(|disk| disk.name == *name)))
+    guest.disks.iter().map(|name| (name, ctx.cached_status.status.disks.iter().find(|disk| disk.name == *name)))
 }
 
 fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let resource = guest.name.clone();
-    if is_stopped(ctx.current, &resource) {
+    if is_stopped(ctx.cached_status, &resource) {
         operation_button("Start…", Operation::Start { resource })
     } else {
         operation_button("Shut down…", Operation::Stop { resource })
@@ -39,7 +39,7 @@ fn start_or_stop_button(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
 }
 
 pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
-    let status = &ctx.current.status;
+    let status = &ctx.cached_status.status;
     let retained_disks: Vec<&DiskView> = status.disks.iter().filter(|disk| disk.kept_since_ms.is_some()).collect();
     let retained_table = html! {
         table.facts.guests { @for disk in &retained_disks { tr {
@@ -84,7 +84,7 @@ pub fn guest_list_page(ctx: PageContext<'_>) -> Page {
 
 pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     let name = &guest.name;
-    let map = &ctx.current.overview.map;
+    let map = &ctx.cached_status.overview.map;
     let title = match (&guest.node, guest.parsed_state()) {
         (Some(node), Some(GuestState::Running)) => format!("{name} runs on {node}"),
         (Some(node), Some(GuestState::Failed)) => format!("{name} has failed on {node}"),
@@ -110,8 +110,12 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
             td { (with_code_spans(&disk.map_or("used as it is".into(), DiskView::words))) }
         } } }
     };
-    let location =
-        ctx.current.state.spec().and_then(|spec| spec.origin(Kind::VirtualMachine, name)).map(ToString::to_string);
+    let location = ctx
+        .cached_status
+        .state
+        .spec()
+        .and_then(|spec| spec.origin(Kind::VirtualMachine, name))
+        .map(ToString::to_string);
     let main = html! {
         (verdict_header(state_icon(guest), &title, details))
         .two {
@@ -125,7 +129,7 @@ pub fn guest_page(ctx: PageContext<'_>, guest: &GuestView) -> Page {
     Page::new(&title, GUESTS_PATH, main)
 }
 
-/// The console of a guest. The address of the frame contains the guest's node, so the frame reconnects after a move.
+/// The console of a guest. The URL of the iframe contains the guest's node, so the iframe reconnects after a move.
 fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     let selected_view = ctx.query.show.as_deref();
     let path = format!("{GUESTS_PATH}/{}", guest.name);
@@ -150,7 +154,7 @@ fn console_section(ctx: PageContext<'_>, guest: &GuestView) -> Markup {
     section("Console", html! { code.cmd { "hafen vm console " (guest.name) } }, body)
 }
 
-/// The document in the frame.
+/// The HTML page inside the iframe, which runs noVNC for the screen or xterm.js for the serial line.
 pub fn viewer_document(guest: &str, kind: GuestConsoleKind) -> Markup {
     let screen = kind.is_screen();
     html! {
@@ -187,7 +191,7 @@ pub struct NewGuestForm {
     cpus: String,
     memory: String,
     size: String,
-    /// A shared directory, or a volume group.
+    /// Where the disk is stored: the path of a shared directory, or the name of an LVM volume group.
     place: String,
     nodes: String,
 }
@@ -223,7 +227,7 @@ impl NewGuestForm {
     }
 }
 
-/// Quotes a text if necessary, so that whatever somebody has typed stays one YAML value.
+/// Quotes a string if necessary, so that any user input stays a single YAML scalar.
 fn yaml_scalar(text: &str) -> String {
     let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
         && text.chars().all(|c| c.is_ascii_alphanumeric() || "/_.-".contains(c));
@@ -253,9 +257,9 @@ pub fn new_guest_page(spec: &Spec) -> Page {
                 label { "CPUs" input name="cpus" type="number" min="1" max="255" value="1" required; }
                 label { "Memory" input name="memory" value="2GiB" pattern=(size_pattern) required; }
                 label { "Disk" input name="size" value="20GiB" pattern=(size_pattern) required; }
-                (suggesting_input("Shared folder, or volume group", "place", storage_names.collect(), true))
+                (input_with_suggestions("Shared folder, or volume group", "place", storage_names.collect(), true))
                 label { "Nodes with the volume" input name="nodes" value=(hosts); }
-                (suggesting_input("Bridge", "bridge", bridges, false))
+                (input_with_suggestions("Bridge", "bridge", bridges, false))
             }
             p { button.b.main { "Show the plan" } }
         }
@@ -264,7 +268,7 @@ pub fn new_guest_page(spec: &Spec) -> Page {
 }
 
 /// A text field with suggestions. The first one is its initial value.
-fn suggesting_input(label: &str, name: &str, suggestions: BTreeSet<&str>, required: bool) -> Markup {
+fn input_with_suggestions(label: &str, name: &str, suggestions: BTreeSet<&str>, required: bool) -> Markup {
     html! {
         label {
             (label)

@@ -1,4 +1,4 @@
-//! The document and the navigation bar around every page.
+//! The HTML skeleton and the navigation bar that surround every page.
 
 use super::widgets::{author_name, icon, time_element, with_code_spans};
 use hafen_api::transport::cache::CachedStatus;
@@ -10,7 +10,7 @@ const MAX_SUGGESTIONS: usize = 300;
 
 pub struct Page {
     pub title: String,
-    /// The address of the tab that is highlighted in the navigation bar.
+    /// The URL of the tab that is highlighted in the navigation bar.
     pub tab: &'static str,
     pub main: Markup,
     /// Whether some results were not ready, so that rendering the page again will show more.
@@ -23,10 +23,10 @@ pub struct FlashMessage {
     pub undo_link: Option<String>,
 }
 
-/// How recent a page is.
+/// Whether a page is static or receives live updates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// The page was loaded once.
+    /// The page shows the state at the time when it was loaded, and gets no updates.
     Snapshot,
     /// The event stream keeps the page up to date.
     Live,
@@ -49,13 +49,13 @@ pub fn bare_document(page: &Page) -> Markup {
 
 /// A page with the navigation bar.
 pub fn full_document(
-    current: &CachedStatus,
+    cached_status: &CachedStatus,
     session: &SessionView,
     page: &Page,
     flash: Option<FlashMessage>,
 ) -> Markup {
-    let cluster = current.status.cluster.as_deref().unwrap_or("hafen");
-    let map = &current.overview.map;
+    let cluster = cached_status.status.cluster.as_deref().unwrap_or("hafen");
+    let map = &cached_status.overview.map;
     let mut tabs = vec![("/", "Cluster"), (super::guests::GUESTS_PATH, "Machines"), ("/what-if", "What if")];
     if session.may_act {
         tabs.push(("/edit", "Manifests"));
@@ -76,14 +76,14 @@ pub fn full_document(
                 kbd aria-hidden="true" { "/" }
                 datalist #names { @for name in names.take(MAX_SUGGESTIONS) { option { (name) } } }
             }
-            (freshness_stamp(&current.status, Freshness::Snapshot))
+            (freshness_indicator(&cached_status.status, Freshness::Snapshot))
             details.menu.me name="menu" {
                 summary { (author_name(&session.author)) }
                 ul {
                     li {
                         "May "
                         @if session.may_act { "act" } @else { "read" }
-                        " until " (time_element(session.ends_ms, current.status.now_ms))
+                        " until " (time_element(session.ends_ms, cached_status.status.now_ms))
                     }
                     @if session.may_act { li { a href="/sessions" { "Sessions" } } }
                     li { form method="post" action="/logout" { button.b { "Sign out" } } }
@@ -101,8 +101,8 @@ pub fn full_document(
     html_document(&page.title, cluster, body)
 }
 
-/// Says how recent the page is, and which node it comes from.
-pub fn freshness_stamp(status: &StatusView, freshness: Freshness) -> Markup {
+/// Renders the line that says how recent the page is, and which node served it.
+pub fn freshness_indicator(status: &StatusView, freshness: Freshness) -> Markup {
     html! {
         p #stamp .stamp.old[status.leader.is_none()] {
             i {}

@@ -1,7 +1,7 @@
-//! The map, whose columns are nodes and whose rows are services.
+//! Renders the service map: a table with a column for each node and a row for each service.
 //!
-//! In a large map, adjacent rows or columns are collapsed into folds. A fold depends only on positions, so that nothing
-//! moves when the state changes.
+//! In a large map, adjacent rows or columns are collapsed into one, which is called a fold. Folds depend only on the
+//! order of the rows and columns, so that nothing moves when the cluster's state changes.
 
 use super::actions::{ConsoleAction, can_run_on, move_link};
 use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
@@ -10,26 +10,26 @@ use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
 use std::ops::Range;
 
-/// A map with more services or nodes than this is folded.
+/// The maximum number of rows and of columns that are all shown. In a larger service map, adjacent ones are collapsed.
 pub const MAX_UNFOLDED_ROWS: usize = 60;
 pub const MAX_UNFOLDED_COLUMNS: usize = 12;
-/// The largest number of folds in a folded map.
-const MAX_ROW_FOLDS: usize = 40;
-const MAX_COLUMN_FOLDS: usize = 8;
-/// How many rows with a problem are shown although their fold is collapsed. The others are only counted.
+/// The maximum number of collapsed row ranges and column ranges in a large service map.
+const MAX_COLLAPSED_ROW_RANGES: usize = 40;
+const MAX_COLLAPSED_COLUMNS: usize = 8;
+/// How many services with a problem stay visible although their rows are collapsed. Further ones are only counted.
 const MAX_PROBLEM_ROWS: usize = 100;
-/// More columns do not fit on a phone.
+/// The maximum number of node columns that fit on a phone's screen.
 const MAX_NARROW_COLUMNS: usize = 5;
 
 pub struct ServiceMap<'a> {
     pub view: &'a MapView,
     pub query: &'a PageQuery,
-    /// None: the map does not show the present, so it offers no actions.
+    /// The context for rendering links to actions. None for a past or simulated map, which offers no actions.
     pub ctx: Option<PageContext<'a>>,
     pub extra_column: Option<ExtraColumn<'a>>,
 }
 
-/// An additional last column.
+/// An optional last column of the service map, with a heading and a function that computes each cell.
 pub struct ExtraColumn<'a> {
     heading: &'static str,
     cell: CellFn<'a>,
@@ -43,7 +43,7 @@ impl<'a> ExtraColumn<'a> {
     }
 }
 
-/// One node, or the nodes of a fold.
+/// The nodes in one column of the service map: a single node, or several collapsed ones.
 type MapColumn<'a> = Vec<&'a MapNode>;
 
 pub fn icon_of(mark: Mark) -> &'static str {
@@ -77,9 +77,9 @@ impl ServiceMap<'_> {
                         th.is scope="col" { "What it is" }
                         @if let Some(column) = &self.extra_column { th.num scope="col" { (column.heading) } }
                     } }
-                    @for fold in self.row_folds() {
+                    @for fold in self.collapsible_row_ranges() {
                         tbody {
-                            (self.fold_rows(fold, exposed_rows, &columns))
+                            (self.render_row_range(fold, exposed_rows, &columns))
                         }
                     }
                 }
@@ -99,8 +99,9 @@ impl ServiceMap<'_> {
         self.ctx.is_some_and(|ctx| ctx.may_act)
     }
 
-    /// The rows of one fold. A collapsed fold has one row for its summary, followed by those of `exposed_rows` in it.
-    fn fold_rows(&self, fold: &[MapRow], exposed_rows: &[&MapRow], columns: &[MapColumn<'_>]) -> Markup {
+    /// Renders a range of rows that can be collapsed. When collapsed, it shows one summary row, plus those of its rows
+    /// that are in `exposed_rows`.
+    fn render_row_range(&self, fold: &[MapRow], exposed_rows: &[&MapRow], columns: &[MapColumn<'_>]) -> Markup {
         let is_expanded = self.view.rows.len() <= MAX_UNFOLDED_ROWS
             || fold.len() == 1
             || fold.iter().any(|row| self.query.row.as_ref() == Some(&row.name));
@@ -110,7 +111,7 @@ impl ServiceMap<'_> {
                     (self.service_row(row, [fold.get(index.wrapping_sub(1)), fold.get(index + 1)], columns))
                 }
             } @else {
-                (self.folded_row(fold, columns))
+                (self.collapsed_summary_row(fold, columns))
                 @for row in fold {
                     @if exposed_rows.iter().any(|exposed| std::ptr::eq(*exposed, row)) {
                         (self.service_row(row, [None, None], columns))
@@ -120,12 +121,16 @@ impl ServiceMap<'_> {
         }
     }
 
-    /// Divides the rows into folds: one for each group, or for several adjacent groups if there are too many.
-    fn row_folds(&self) -> Vec<&[MapRow]> {
+    /// Divides the rows into ranges that can be collapsed. Each resource group is one range; if there are too many,
+    /// adjacent groups share a range.
+    fn collapsible_row_ranges(&self) -> Vec<&[MapRow]> {
         let group_sizes: Vec<usize> =
             self.view.rows.chunk_by(|a, b| a.moves_with == b.moves_with).map(<[_]>::len).collect();
-        let groups_per_fold =
-            if group_sizes.len() > MAX_UNFOLDED_ROWS { group_sizes.len().div_ceil(MAX_ROW_FOLDS) } else { 1 };
+        let groups_per_fold = if group_sizes.len() > MAX_UNFOLDED_ROWS {
+            group_sizes.len().div_ceil(MAX_COLLAPSED_ROW_RANGES)
+        } else {
+            1
+        };
         let mut folds = Vec::new();
         let mut start = 0;
         for sizes in group_sizes.chunks(groups_per_fold) {
@@ -136,8 +141,8 @@ impl ServiceMap<'_> {
         folds
     }
 
-    /// Divides the nodes into columns. A large map has one for each rack, or for several adjacent nodes. A lost node
-    /// gets its own column beside its fold.
+    /// Divides the nodes into columns. In a large cluster a column covers a rack, or several adjacent nodes. A lost
+    /// node gets a column of its own.
     fn columns(&self) -> Vec<MapColumn<'_>> {
         let mut nodes: MapColumn<'_> = self.view.nodes.iter().collect();
         if nodes.len() <= MAX_UNFOLDED_COLUMNS {
@@ -146,18 +151,18 @@ impl ServiceMap<'_> {
         nodes.sort_by_key(|node| &node.rack);
         let mut folds: Vec<_> = nodes.chunk_by(|a, b| a.rack == b.rack).collect();
         if !(2..=MAX_UNFOLDED_COLUMNS).contains(&folds.len()) {
-            folds = nodes.chunks(nodes.len().div_ceil(MAX_COLUMN_FOLDS)).collect();
+            folds = nodes.chunks(nodes.len().div_ceil(MAX_COLLAPSED_COLUMNS)).collect();
         }
-        let few_are_lost = nodes.iter().filter(|node| node.lost).count() <= MAX_COLUMN_FOLDS;
+        let has_few_lost_nodes = nodes.iter().filter(|node| node.lost).count() <= MAX_COLLAPSED_COLUMNS;
         let mut columns = Vec::new();
         for fold in folds {
             let is_expanded = fold.iter().any(|node| self.query.node.as_ref() == Some(&node.name));
-            let (unfolded, folded): (MapColumn<'_>, MapColumn<'_>) =
-                fold.iter().partition(|node| is_expanded || (node.lost && few_are_lost));
-            if !folded.is_empty() {
-                columns.push(folded);
+            let (expanded_nodes, collapsed_nodes): (MapColumn<'_>, MapColumn<'_>) =
+                fold.iter().partition(|node| is_expanded || (node.lost && has_few_lost_nodes));
+            if !collapsed_nodes.is_empty() {
+                columns.push(collapsed_nodes);
             }
-            columns.extend(unfolded.into_iter().map(|node| vec![node]));
+            columns.extend(expanded_nodes.into_iter().map(|node| vec![node]));
         }
         columns
     }
@@ -213,11 +218,11 @@ impl ServiceMap<'_> {
         }
     }
 
-    /// The summary of a collapsed fold: how many of its services run in each column.
-    fn folded_row(&self, rows: &[MapRow], columns: &[MapColumn<'_>]) -> Markup {
+    /// Renders the summary row for collapsed `rows`: how many of these services run in each column.
+    fn collapsed_summary_row(&self, rows: &[MapRow], columns: &[MapColumn<'_>]) -> Markup {
         let first = &rows[0];
         let last = &rows[rows.len() - 1];
-        let running: Vec<&String> =
+        let serving_nodes: Vec<&String> =
             rows.iter().flat_map(|row| &row.marks).filter(|(_, mark)| mark.serves()).map(|(node, _)| node).collect();
         html! {
             tr {
@@ -227,7 +232,8 @@ impl ServiceMap<'_> {
                     }
                 }
                 @for column in columns {
-                    @let count = running.iter().filter(|name| column.iter().any(|node| node.name == ***name)).count();
+                    @let count =
+                        serving_nodes.iter().filter(|name| column.iter().any(|node| node.name == ***name)).count();
                     td.c { @if count > 0 { (count) } }
                 }
                 td.is { (rows.len()) " services" }
@@ -236,10 +242,11 @@ impl ServiceMap<'_> {
         }
     }
 
-    /// The row of one service. `neighbours` are the rows above and below, to which the marks of a group are joined.
+    /// Renders the row of one service. `neighbours` are the rows above and below. If they are in the same group, a
+    /// vertical line connects their icons.
     fn service_row(&self, row: &MapRow, neighbours: [Option<&MapRow>; 2], columns: &[MapColumn<'_>]) -> Markup {
         let marks: Vec<Option<Mark>> = columns.iter().map(|column| most_urgent_mark(row, column)).collect();
-        let move_span = move_span(row, &marks);
+        let line_columns = failover_line_columns(row, &marks);
         let move_href = if self.may_act() { move_link(self.view, row) } else { None };
         html! {
             tr.bad[row.wrong].goes[!row.wrong && row.note.is_some()] data-moves=[move_href.as_ref().and(Some(&row.moves_with))] {
@@ -253,8 +260,8 @@ impl ServiceMap<'_> {
                         .off-col[column.iter().all(|node| node.lost)]
                         .u[runs_with_group(row, neighbours[0], column)]
                         .d[runs_with_group(row, neighbours[1], column)]
-                        .r[move_span.contains(&index)]
-                        .l[move_span.contains(&index.wrapping_sub(1))] {
+                        .r[line_columns.contains(&index)]
+                        .l[line_columns.contains(&index.wrapping_sub(1))] {
                         @if let Some(mark) = mark {
                             @let dot = html! { (icon(icon_of(*mark))) span.vh { (mark.word()) } };
                             @match &move_href {
@@ -271,12 +278,13 @@ impl ServiceMap<'_> {
     }
 }
 
-/// The mark that needs the most attention.
+/// The status of a service in a column. If the column covers several nodes, the most urgent status wins.
 fn most_urgent_mark(row: &MapRow, column: &MapColumn<'_>) -> Option<Mark> {
     column.iter().filter_map(|node| row.marks.get(&node.name).copied()).max_by_key(|mark| *mark as u8)
 }
 
-/// Whether a mark stands for an instance that is there or on its way.
+/// Whether the status means that an instance is on the node or is about to start there, and has neither failed nor been
+/// lost.
 fn is_present(mark: Option<Mark>) -> bool {
     mark.is_some_and(|mark| !matches!(mark, Mark::Gone | Mark::Failed))
 }
@@ -289,8 +297,9 @@ fn runs_with_group(row: &MapRow, neighbour: Option<&MapRow>, column: &MapColumn<
         && is_present(most_urgent_mark(neighbour, column))
 }
 
-/// The columns from which a line leads to the right, to connect the old and the new node of a moving service.
-fn move_span(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
+/// For a service that is failing over: the columns between its old and its new node. Each draws a line to the column on
+/// its right.
+fn failover_line_columns(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
     if row.marks.len() == 2
         && let Some(from) = marks.iter().position(|mark| *mark == Some(Mark::Gone))
         && let Some(to) = marks.iter().position(|mark| is_present(*mark))

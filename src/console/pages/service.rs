@@ -12,9 +12,14 @@ use hafen_api::types::{Contribution, MapRow, MapView, Mark, Operation, Verdict, 
 use hafen_model::Score;
 use maud::{Markup, html};
 
-pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&FailureDetails>, history: &History) -> Page {
+pub fn service_page(
+    ctx: PageContext<'_>,
+    why: &WhyView,
+    failure_details: Option<&FailureDetails>,
+    history: &History,
+) -> Page {
     let name = &why.resource;
-    let map = &ctx.current.overview.map;
+    let map = &ctx.cached_status.overview.map;
     let empty_row = MapRow::default();
     let row = map.rows.iter().find(|row| row.name == *name).unwrap_or(&empty_row);
     let (icon_name, title) = icon_and_title(ctx, name, row);
@@ -34,10 +39,10 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
         .half {
             .stack {
                 (placement_reasons(ctx, why, row)) (start_order(map, row))
-                @if let Some(evidence) = evidence { (evidence.manifest_section(ctx, None)) }
+                @if let Some(failure_details) = failure_details { (failure_details.manifest_section(ctx, None)) }
             }
             .stack {
-                @if let Some(evidence) = evidence { (evidence.output_section(ctx, suspect)) }
+                @if let Some(failure_details) = failure_details { (failure_details.output_section(ctx, suspect_word)) }
                 (timeline::node_lanes(ctx, history, name))
                 (timeline::event_list(ctx, events))
             }
@@ -47,7 +52,7 @@ pub fn service_page(ctx: PageContext<'_>, why: &WhyView, evidence: Option<&Failu
 }
 
 fn icon_and_title(ctx: PageContext<'_>, name: &str, row: &MapRow) -> (&'static str, String) {
-    if ctx.current.status.leader.is_none() {
+    if ctx.cached_status.status.leader.is_none() {
         ("warn", format!("Without a quorum, it is unknown where {name} runs"))
     } else if let Some(note) = &row.note {
         (if row.wrong { "fail" } else { "held" }, format!("{name} {note}"))
@@ -72,11 +77,11 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
             @let cleanup = Operation::Cleanup { resource: Some(row.name.clone()), node: None };
             (operation_button("Forget its failures…", cleanup))
         }
-        @if ctx.current.status.guests.iter().any(|guest| guest.name == row.name) {
+        @if ctx.cached_status.status.guests.iter().any(|guest| guest.name == row.name) {
             a.b href={ "/machines/" (row.name) "?show=screen" } { "Screen" }
         }
-        @if let Some(href) = move_link(&ctx.current.overview.map, row) { a.b href=(href) { "Move…" } }
-        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.current, name)) {
+        @if let Some(href) = move_link(&ctx.cached_status.overview.map, row) { a.b href=(href) { "Move…" } }
+        @if let Some(name) = [&row.moves_with, &row.name].into_iter().find(|name| is_stopped(ctx.cached_status, name)) {
             (operation_button("Start…", Operation::Start { resource: name.clone() }))
         }
         @else { (operation_button("Stop…", Operation::Stop { resource: row.name.clone() })) }
@@ -84,14 +89,14 @@ fn action_buttons(ctx: PageContext<'_>, row: &MapRow) -> Markup {
     }
 }
 
-/// What speaks for or against each node.
+/// Renders the reasons for and against placing the service on each node.
 fn placement_reasons(ctx: PageContext<'_>, why: &WhyView, row: &MapRow) -> Markup {
     let scores = why.instances.iter().take(1).flat_map(|first| &first.contributions);
     let contributions: Vec<&Contribution> =
         scores.chain(why.instances.iter().flat_map(|instance| &instance.promotion)).collect();
     let table = html! {
         table.facts {
-            @for node in &ctx.current.overview.map.nodes {
+            @for node in &ctx.cached_status.overview.map.nodes {
                 tr {
                     th scope="row" {
                         (icon(row.marks.get(&node.name).map_or("may", |mark| icon_of(*mark)))) (node.name)

@@ -10,13 +10,14 @@ use hafen_state::{Event, EventKind};
 use maud::{Markup, html};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The number of distinct positions on an axis. Marks at the same position are drawn once.
+/// The number of distinct positions on an axis. Events at the same position are drawn once.
 const AXIS_STEPS: u64 = 200;
 const MAX_EVENTS_SHOWN: usize = 8;
-/// The height of a lane, in pixels.
+/// The height of one node's row in the history chart, in pixels.
 const LANE_HEIGHT: usize = 34;
 
-/// A mark in the lane of a node. Items are drawn in descending order, so failures are on top.
+/// A shape in one node's row of the history chart. Positions are percentages of the width. Items are drawn in
+/// descending order, so failures are on top.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum LaneItem {
     Failure { at: String },
@@ -31,7 +32,7 @@ struct TimeAxis {
 
 impl TimeAxis {
     fn for_history(ctx: PageContext<'_>, history: &History) -> Self {
-        Self { from_ms: history.start_ms(ctx.current.status.now_ms), to_ms: ctx.current.status.now_ms }
+        Self { from_ms: history.start_ms(ctx.cached_status.status.now_ms), to_ms: ctx.cached_status.status.now_ms }
     }
 
     fn x_percent(self, ms: u64) -> String {
@@ -60,7 +61,7 @@ impl TimeAxis {
 }
 
 /// The symbol for a failure.
-fn diamond(x: &str, y: usize) -> Markup {
+fn failure_symbol(x: &str, y: usize) -> Markup {
     html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-7 7 0 0 7-7 0z" {} } }
 }
 
@@ -93,7 +94,8 @@ pub fn event_list<'a>(ctx: PageContext<'_>, events: impl Iterator<Item = &'a Eve
     section("What happened", html! {}, list)
 }
 
-/// Why an instance was started: the reason of its assignment, unless it has been started since then.
+/// For a `Started` event: why the planner assigned the instance to its node. None for a restart without a new
+/// assignment.
 fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a Event>) -> Option<String> {
     if event.kind != EventKind::Started {
         return None;
@@ -107,19 +109,20 @@ fn start_reason<'a>(event: &Event, mut earlier_events: impl Iterator<Item = &'a 
     previous.reason.as_ref().map(ToString::to_string)
 }
 
-/// The slider for going back in time. `position` is the delta that the page shows, or None for the present.
+/// The slider for going back in time. `position` is the index of the history entry that the page shows, or None for the
+/// present.
 pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
     let deltas = history.deltas();
     let commits = axis.event_positions(history, &[EventKind::Target]);
     let failures = axis.event_positions(history, &[EventKind::Failed, EventKind::Suspected, EventKind::FenceSucceeded]);
     let shown_ms = position.map_or(axis.to_ms, |position| deltas[position].at_ms);
-    let earlier = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta));
+    let earlier_delta = deltas.range(..position.unwrap_or(deltas.len())).rfind(|delta| has_notable_event(delta));
     let navigation = html! {
-        @if let Some(earlier) = earlier { a rel="prev" href={ "/?at=" (earlier.index) } { "Earlier" } }
+        @if let Some(delta) = earlier_delta { a rel="prev" href={ "/?at=" (delta.index) } { "Earlier" } }
         @if let Some(position) = position {
-            @let later = deltas.range(position + 1..).find(|delta| has_notable_event(delta));
-            " · " a rel="next" href={ "/" @if let Some(later) = later { "?at=" (later.index) } } { "Later" }
+            @let later_delta = deltas.range(position + 1..).find(|delta| has_notable_event(delta));
+            " · " a rel="next" href={ "/" @if let Some(delta) = later_delta { "?at=" (delta.index) } } { "Later" }
             " · " a href="/" { "Back to now" }
         }
     };
@@ -128,7 +131,7 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
             svg.lanes height="48" role="img" aria-label="Commits as rings and failures as diamonds, in the order of time" {
                 line.ran x2="100%" y1="16" y2="16" {}
                 @for x in commits { circle.commit cx=(x) cy="16" r="4" {} }
-                @for x in failures { (diamond(&x, 16)) }
+                @for x in failures { (failure_symbol(&x, 16)) }
                 (axis.end_labels(44))
             }
             input #when .with-script type="range" min=(axis.from_ms) max=(axis.to_ms) value=(shown_ms)
@@ -138,7 +141,7 @@ pub fn timeline(ctx: PageContext<'_>, history: &History, position: Option<usize>
     html! { .below { (section("History, up to 30 days", navigation, slider)) } }
 }
 
-/// Where a resource ran, with one lane for each node.
+/// Renders a chart of where a resource ran over time, with one horizontal lane for each node.
 pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup {
     let axis = TimeAxis::for_history(ctx, history);
     let lanes = lane_items(history, name, axis);
@@ -150,7 +153,7 @@ pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup
                 @for item in items.iter().rev() {
                     @match item {
                         LaneItem::Running { end, start } => line.ran x1=(start) x2=(end) y1=(y) y2=(y) {},
-                        LaneItem::Failure { at } => (diamond(at, y)),
+                        LaneItem::Failure { at } => (failure_symbol(at, y)),
                     }
                 }
             }
@@ -160,7 +163,7 @@ pub fn node_lanes(ctx: PageContext<'_>, history: &History, name: &str) -> Markup
     section("History, up to 30 days", html! {}, picture)
 }
 
-/// What to draw in the lane of each node.
+/// For each node: the periods in which the resource ran there, and its failures, as shapes for the history chart.
 fn lane_items<'a>(history: &'a History, name: &str, axis: TimeAxis) -> BTreeMap<&'a str, BTreeSet<LaneItem>> {
     let changes: Vec<_> =
         history.deltas().iter().filter_map(|delta| Some((delta.at_ms, delta.marks.get(name)?))).collect();

@@ -1,4 +1,5 @@
-//! The results of losing each part of the cluster, and the map after one of these losses.
+//! The "What if" page: the simulated effect of losing each node, rack, link or fencing device, and the service map
+//! after one such loss.
 
 use super::layout::Page;
 use super::map::{ExtraColumn, ServiceMap};
@@ -8,18 +9,18 @@ use hafen_api::types::compat::parse_component;
 use hafen_api::types::{ClusterComponent, EstimateView, LossAnswer, LossesView, MapView};
 use maud::{Markup, html};
 
-/// A line in the list of what could be lost.
+/// One entry in the list of components whose loss can be simulated.
 struct LossEntry<'a> {
     part: &'a String,
     name: String,
-    /// None if the loss has not been simulated yet.
+    /// The simulated effect of losing the component. None if it has not been simulated yet.
     loss: Option<&'a LossAnswer>,
 }
 
 /// Shows the loss that the query names, or else the worst one.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
-    let worst = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
-    let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst) else {
+    let worst_loss = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
+    let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst_loss) else {
         return Page {
             is_incomplete: !view.untried.is_empty(),
             ..Page::new("What if", "/what-if", html! { h1 { "No loss was tried yet" } })
@@ -30,7 +31,7 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
         _ => format!("Without {}, {}", loss.part, loss.answer),
     };
     let explanation = html! { p { "Only tried: nothing was touched. Times are those that this cluster has measured, or else its time-outs." } };
-    let map_view = map_after_loss(ctx.current.overview.map.clone(), loss);
+    let map_view = map_after_loss(ctx.cached_status.overview.map.clone(), loss);
     let extra_column =
         Some(ExtraColumn::new("Down for", |row| loss.outages.get(&row.name).copied().map(format_outage)));
     let map = ServiceMap { view: &map_view, query: ctx.query, ctx: None, extra_column }.html();
@@ -56,14 +57,14 @@ pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     Page { is_incomplete: !view.untried.is_empty(), ..Page::new(&title, "/what-if", main) }
 }
 
-/// The entries of the list under their headings.
+/// The components whose loss can be simulated, grouped by kind, each group with its heading.
 fn entries_by_heading(view: &LossesView) -> [(&'static str, Vec<LossEntry<'_>>); 4] {
     let mut nodes = Vec::new();
     let mut racks = Vec::new();
     let mut links = Vec::new();
     let mut devices = Vec::new();
-    let tried = view.losses.iter().map(|loss| (&loss.part, Some(loss)));
-    for (part, loss) in tried.chain(view.untried.iter().map(|part| (part, None))) {
+    let simulated_losses = view.losses.iter().map(|loss| (&loss.part, Some(loss)));
+    for (part, loss) in simulated_losses.chain(view.untried.iter().map(|part| (part, None))) {
         match parse_component(part) {
             Some(ClusterComponent::Node(node)) => nodes.push(LossEntry { part, name: node.to_string(), loss }),
             Some(ClusterComponent::Rack(rack)) => racks.push(LossEntry { part, name: rack, loss }),
@@ -75,7 +76,7 @@ fn entries_by_heading(view: &LossesView) -> [(&'static str, Vec<LossEntry<'_>>);
     [("a node", nodes), ("a rack", racks), ("a network", links), ("a fencing device", devices)]
 }
 
-fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
+fn loss_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
     html! {
         nav.losses aria-label="What could be lost" {
             .head { h2 { "What if you lose…" } small { "longest outage" } }
@@ -84,7 +85,7 @@ fn loss_list(view: &LossesView, chosen: &LossAnswer) -> Markup {
                     h3 { (heading) }
                     ul {
                         @for LossEntry { part, name, loss } in entries {
-                            li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == chosen.part).then_some("true")] {
+                            li { a href=(link("/what-if", &[("lost", part)])) aria-current=[(*part == selected_loss.part).then_some("true")] {
                                 b { (name) }
                                 span { (result_text(loss)) }
                             } }

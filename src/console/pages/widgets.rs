@@ -14,31 +14,33 @@ pub const MAX_ITEMS_SHOWN: usize = 12;
 /// Times that are this recent are shown without a date.
 const RECENT_MS: u64 = 12 * 3_600_000;
 
-/// The query of a page with a map.
+/// The URL query of the pages that show the live state of the cluster.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct PageQuery {
-    /// An earlier entry of the log, or an earlier time.
+    /// The index of an earlier log entry. The page then shows the cluster as it was at that entry.
     pub at: Option<u64>,
+    /// An earlier time to show, in ms since 1970. It is ignored if `at` is given.
     pub time: Option<u64>,
     /// The part of the cluster whose loss is simulated.
     pub lost: Option<String>,
-    /// A row and a column of the map whose folds are expanded.
+    /// A service whose collapsed rows in the service map are expanded.
     pub row: Option<String>,
+    /// A node whose collapsed column in the service map is expanded.
     pub node: Option<String>,
-    /// The console of a guest: `screen` or `serial`.
+    /// Which console of a guest is shown: `screen` or `serial`.
     pub show: Option<String>,
 }
 
 /// What every page is rendered from.
 #[derive(Clone, Copy)]
 pub struct PageContext<'a> {
-    pub current: &'a CachedStatus,
+    pub cached_status: &'a CachedStatus,
     pub query: &'a PageQuery,
     pub may_act: bool,
 }
 
 impl PageContext<'_> {
-    /// A link to an operation. A viewer gets its command.
+    /// A link to the form of an operation. A read-only session sees the equivalent shell command instead.
     pub fn operation_link(self, class: &str, operation: Operation) -> Markup {
         let (label, command) = label_and_command(&operation);
         html! {
@@ -50,7 +52,7 @@ impl PageContext<'_> {
         }
     }
 
-    /// `file:line`, as a link for those who may edit it.
+    /// Renders a position in the manifests as `file:line`. It links to the editor if the session may edit.
     pub fn location_link(self, location: Option<&str>) -> Markup {
         let Some((file, line)) = location.and_then(parse_location) else { return html! {} };
         let href = if self.may_act { location.map(edit_link) } else { None };
@@ -58,7 +60,7 @@ impl PageContext<'_> {
     }
 
     pub fn time(self, ms: u64) -> Markup {
-        time_element(ms, self.current.status.now_ms)
+        time_element(ms, self.cached_status.status.now_ms)
     }
 }
 
@@ -71,7 +73,7 @@ pub fn operation_button(label: &str, operation: Operation) -> Markup {
     html! { a.b href=(ConsoleAction::Operate(operation).link()) { (label) } }
 }
 
-/// The address of the editor for a `file:line:column`.
+/// The URL of the editor for a `file:line:column`.
 pub fn edit_link(location: &str) -> String {
     let Some((file, line)) = parse_location(location) else { return "/edit".to_owned() };
     EditQuery { at: Some(line), ..EditQuery::default() }.link(file)
@@ -82,7 +84,7 @@ pub fn icon(name: &str) -> Markup {
     html! { svg.m.(name) aria-hidden="true" { use href={ "#" (name) } {} } }
 }
 
-/// A text in which backticks mark code.
+/// Renders a string as HTML, with the parts between backticks as `<code>`.
 pub fn with_code_spans(text: &str) -> Markup {
     html! {
         @for (index, part) in text.split('`').enumerate() { @if index % 2 == 1 { code { (part) } } @else { (part) } }
@@ -94,23 +96,23 @@ pub fn author_name(author: &str) -> &str {
     author.split(" <").next().unwrap_or_default()
 }
 
-fn zoned(ms: u64) -> jiff::Zoned {
+fn local_time(ms: u64) -> jiff::Zoned {
     jiff::Timestamp::from_millisecond(ms as i64).unwrap_or_default().to_zoned(jiff::tz::TimeZone::system())
 }
 
 pub fn format_time(ms: u64, now_ms: u64) -> String {
-    zoned(ms).strftime(if ms.abs_diff(now_ms) < RECENT_MS { "%T" } else { "%-d %b %R" }).to_string()
+    local_time(ms).strftime(if ms.abs_diff(now_ms) < RECENT_MS { "%T" } else { "%-d %b %R" }).to_string()
 }
 
 pub fn time_element(ms: u64, now_ms: u64) -> Markup {
-    html! { time title=(zoned(ms).strftime("%F %T %Z")) { (format_time(ms, now_ms)) } }
+    html! { time title=(local_time(ms).strftime("%F %T %Z")) { (format_time(ms, now_ms)) } }
 }
 
 pub fn section(title: &str, subtitle: Markup, body: Markup) -> Markup {
     html! { section { .head { h2 { (title) } small { (subtitle) } } (body) } }
 }
 
-/// The heading of a page: its conclusion with an icon, and details.
+/// Renders the heading of a page: an icon, a title that states the main result, and details below it.
 pub fn verdict_header(icon_name: &str, title: &str, details: Markup) -> Markup {
     html! { header.verdict { (icon(icon_name)) h1 { (title) } (details) } }
 }

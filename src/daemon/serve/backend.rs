@@ -8,7 +8,7 @@ use hafen_api::transport::backend::{
     ClusterBackend, DeployBackend, EditOutcome, GuestBackend, GuestConsoleKind, InspectBackend, LocalBackend,
     OperateBackend, StatusBackend, WebhookBackend,
 };
-use hafen_api::transport::secrets::{self, SecretError};
+use hafen_api::transport::secrets::{self, ForgeSecretError};
 
 use crate::DaemonError;
 use crate::shared::{Daemon, lock};
@@ -288,7 +288,7 @@ impl WebhookBackend for Daemon {
         &self.webhooks
     }
 
-    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, SecretError> {
+    async fn webhook_secret(&self) -> Result<Option<Vec<u8>>, ForgeSecretError> {
         let state = self.log().state();
         let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
         let Some(secret) = source.and_then(|source| source.webhook.as_ref()) else { return Ok(None) };

@@ -1,8 +1,8 @@
 //! Turns a request of `hafen fence` into commands, or refuses it.
 //!
 //! Input → output: the state and a [`FenceRequest`] → the commands to propose, and a line of text for the operator.
-//! `plan` and `State::apply` decide whether an attempt is made and whether it counts. This module only refuses requests
-//! that would never take effect, or that the operator would regret. Pure.
+//! `plan` and `State::apply` decide whether a fencing attempt is made, and whether its result is evidence. This module
+//! only refuses requests that would have no effect or would do harm, such as losing the quorum. Pure.
 
 use super::confirm_off::check_boot;
 use super::{resolve_node, target_spec};
@@ -14,11 +14,11 @@ use hafen_state::{Command, Membership, NodeState, OverrideKind, OverrideScope, S
 /// The fence agent for a node's own watchdog. Other nodes cannot trigger it.
 const WATCHDOG_AGENT: &str = "watchdog";
 
-/// A request, ready to be proposed.
+/// A validated fencing request, as commands that can be proposed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PreparedFence {
     pub commands: Vec<Command>,
-    /// The attempt to wait for. None if the request starts no attempt.
+    /// The id of the fencing attempt that the commands will start. None if they start no attempt.
     pub attempt: Option<u64>,
     pub summary: String,
 }
@@ -33,33 +33,34 @@ pub fn prepare(state: &State, request: &FenceRequest, by: &str) -> Result<Prepar
         .map_err(|error| error.hint("look again: `hafen status`"))?;
     let levels = node.document.as_ref().map_or(&[][..], |document| &document.node.fencing);
     match request.what {
-        FenceKind::Trust => trust(state, request, &name, requested_level(request, &name, levels)?, by),
+        FenceKind::Trust => prepare_trust(state, request, &name, requested_level(request, &name, levels)?, by),
         FenceKind::Fence => {
             if let Some(summary) = already_off_summary(node, &name)? {
                 return Ok(PreparedFence { commands: Vec::new(), attempt: None, summary });
             }
             requested_level(request, &name, levels)?;
-            refuse_impossible(state, &name)?;
+            refuse_impossible_fencing(state, &name)?;
             let summary = format!("{name} is to be powered off (boot {})", node.incarnation.boot);
-            Ok(power_off(state, &name, node, None, &request.reason, by, summary))
+            Ok(prepare_power_off(state, &name, node, None, &request.reason, by, summary))
         }
         FenceKind::Test => {
             let level = requested_level(request, &name, levels)?.unwrap_or(0);
-            refuse_impossible(state, &name)?;
+            refuse_impossible_fencing(state, &name)?;
             refuse_untestable(state, &name, node)?;
-            refuse_watchdog(node, &name, level)?;
+            refuse_watchdog_test(node, &name, level)?;
             let devices: Vec<&str> = levels[level as usize].iter().map(DeviceId::as_str).collect();
             let summary =
                 format!("{name} is powered off to test level {} of its fencing ({})", level + 1, devices.join(", "));
-            Ok(power_off(state, &name, node, Some(level), &request.reason, by, summary))
+            Ok(prepare_power_off(state, &name, node, Some(level), &request.reason, by, summary))
         }
-        FenceKind::Cancel => cancel(state, &name, by),
-        FenceKind::Disarm => disarm(state, &name, &request.reason, by),
-        FenceKind::Arm => arm(state, &name, by),
+        FenceKind::Cancel => prepare_cancel(state, &name, by),
+        FenceKind::Disarm => prepare_disarm(state, &name, &request.reason, by),
+        FenceKind::Arm => prepare_arm(state, &name, by),
     }
 }
 
-/// The requested level, counted from 0. Fails if the node has no fencing devices, or no such level.
+/// The fencing level that the request names, converted to count from 0. Fails if the node has no fencing devices, or no
+/// such level.
 fn requested_level(request: &FenceRequest, name: &NodeId, levels: &[Vec<DeviceId>]) -> Result<Option<u32>, ApiError> {
     if levels.is_empty() {
         let error = ApiError::new(ErrorCode::Unsafe, format!("{name} has no fencing devices"));
@@ -96,10 +97,10 @@ fn already_off_summary(node: &NodeState, name: &NodeId) -> Result<Option<String>
     }
 }
 
-/// The command to power off exactly this boot of the node. If the node reboots before the command is committed, the new
-/// boot is not affected. Clusters below `SECTIONS_LEVEL` do not know this command, so they get an override for the
-/// node.
-fn power_off(
+/// Builds the command to fence the node's current boot. If the node reboots before the command is committed, the new
+/// boot is not affected. A cluster with a feature level below `SECTIONS_LEVEL` does not know this command, and gets an
+/// override for the node instead.
+fn prepare_power_off(
     state: &State,
     name: &NodeId,
     node: &NodeState,
@@ -136,8 +137,9 @@ fn request_by_override(
     PreparedFence { commands: vec![command], attempt: Some(state.last_attempt.0 + 1), summary }
 }
 
-/// Refuses a request if no attempt could be made, or if the attempt would cost the quorum.
-fn refuse_impossible(state: &State, name: &NodeId) -> Result<(), ApiError> {
+/// Refuses to fence a node if fencing is disabled or already in progress, if no other node could do it, or if the
+/// quorum would be lost.
+fn refuse_impossible_fencing(state: &State, name: &NodeId) -> Result<(), ApiError> {
     if target_spec(state).is_some_and(|spec| !spec.cluster.fencing.enabled) {
         return Err(ApiError::new(ErrorCode::Unsafe, "fencing is disabled")
             .hint("set `fencing.enabled: true` in the Cluster document"));
@@ -157,16 +159,16 @@ fn refuse_impossible(state: &State, name: &NodeId) -> Result<(), ApiError> {
 /// be recorded, and the node would not be switched on again.
 pub(crate) fn refuse_loss_of_quorum(state: &State, node: &NodeId) -> Result<(), ApiError> {
     let voters = state.voters();
-    let remaining = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
-    if remaining > voters.len() / 2 || voters.is_empty() {
+    let remaining_voters = voters.iter().filter(|name| **name != node && state.is_online(name)).count();
+    if remaining_voters > voters.len() / 2 || voters.is_empty() {
         return Ok(());
     }
-    let message = format!("without {node} only {remaining} of {} voters would be up: no quorum", voters.len());
+    let message = format!("without {node} only {remaining_voters} of {} voters would be up: no quorum", voters.len());
     Err(ApiError::new(ErrorCode::Unsafe, message).hint("wait until the others are back: `hafen status`"))
 }
 
-/// Refuses a test unless the node is online and runs nothing. Only then does its return prove that the fencing works,
-/// and no service is interrupted.
+/// Refuses a fencing test unless the node is online, drained and runs nothing. The test must interrupt no service, and
+/// it is complete only when the node comes back.
 fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(), ApiError> {
     if node.membership != Membership::Online {
         let message = format!("{name} is {:?}, not Online: a test ends with its return", node.membership);
@@ -186,8 +188,8 @@ fn refuse_untestable(state: &State, name: &NodeId, node: &NodeState) -> Result<(
     Ok(())
 }
 
-/// Refuses to test a level that contains the node's own watchdog.
-fn refuse_watchdog(node: &NodeState, name: &NodeId, level: u32) -> Result<(), ApiError> {
+/// Refuses to test a fencing level that contains the node's own watchdog, which no other node can trigger.
+fn refuse_watchdog_test(node: &NodeState, name: &NodeId, level: u32) -> Result<(), ApiError> {
     let Some(document) = &node.document else { return Ok(()) };
     let Some(device_names) = document.node.fencing.get(level as usize) else { return Ok(()) };
     let mut devices = device_names.iter().filter_map(|device| document.devices.get(device));
@@ -200,7 +202,7 @@ fn refuse_watchdog(node: &NodeState, name: &NodeId, level: u32) -> Result<(), Ap
 }
 
 /// Records an operator's statement that one fencing level works, or that all of them do.
-fn trust(
+fn prepare_trust(
     state: &State,
     request: &FenceRequest,
     name: &NodeId,
@@ -215,12 +217,12 @@ fn trust(
     };
     let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
     let mut commands = Vec::new();
-    for number in 0..level_count {
-        if level.is_none_or(|level| level == number)
-            && let Some(digest) = State::level_digest(node, number)
+    for level_index in 0..level_count {
+        if level.is_none_or(|level| level == level_index)
+            && let Some(digest) = State::level_digest(node, level_index)
         {
             let reason = request.reason.clone();
-            commands.push(Command::Trust { node: name.clone(), level: number, digest, by: by.to_owned(), reason });
+            commands.push(Command::Trust { node: name.clone(), level: level_index, digest, by: by.to_owned(), reason });
         }
     }
     let summary = match (level, level_count) {
@@ -231,8 +233,8 @@ fn trust(
     Ok(PreparedFence { commands, attempt: None, summary })
 }
 
-/// Withdraws a request to fence or test a node. An attempt that has begun goes on.
-fn cancel(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
+/// Withdraws a request to fence a node or to test its fencing. A fencing attempt that has already begun continues.
+fn prepare_cancel(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
     let commands = clear_node_overrides(state, name, by, OverrideKind::is_fence);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody asked to fence {name}")));
@@ -251,14 +253,15 @@ fn clear_node_overrides(
     matches_kind: impl Fn(&OverrideKind) -> bool,
 ) -> Vec<Command> {
     let scope = OverrideScope::Node(name.clone());
-    let matching =
+    let matching_overrides =
         state.overrides.iter().filter(|(_, override_)| override_.scope == scope && matches_kind(&override_.kind));
-    matching.map(|(id, _)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect()
+    matching_overrides.map(|(id, _)| Command::ClearOverride { id: *id, by: by.to_owned() }).collect()
 }
 
-/// Closes the watchdog of a node for maintenance work, so that it cannot reset the node. Without its watchdog nothing
-/// could end the node's claims, so the node must have none. Nothing is started there until the watchdog is armed again.
-fn disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<PreparedFence, ApiError> {
+/// Disarms the watchdog of a node for maintenance work, so that it cannot reset the node. The node must hold no claims,
+/// because without the watchdog its services could not be proven down. Nothing is started on the node until the
+/// watchdog is armed again.
+fn prepare_disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<PreparedFence, ApiError> {
     if state.watchdog_of(name).is_none() {
         let message = format!("{name} has no level of fencing that is its watchdog alone");
         return Err(ApiError::new(ErrorCode::NoSuchObject, message));
@@ -274,7 +277,7 @@ fn disarm(state: &State, name: &NodeId, reason: &str, by: &str) -> Result<Prepar
     Ok(PreparedFence { attempt: None, ..prepared })
 }
 
-fn arm(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
+fn prepare_arm(state: &State, name: &NodeId, by: &str) -> Result<PreparedFence, ApiError> {
     let commands = clear_node_overrides(state, name, by, |kind| *kind == OverrideKind::Disarm);
     if commands.is_empty() {
         return Err(ApiError::new(ErrorCode::NoSuchObject, format!("nobody disarmed the watchdog of {name}")));

@@ -2,15 +2,18 @@
 //! stop.
 //!
 //! Input → output: the state, an operation and its commands → the [`PreflightResult`], or the reason for a refusal. The
-//! commands are applied to a copy of the state, and `plan::assign` computes the result. The leader will do the same, so
-//! this module needs no rules of its own. Without this prediction, an operator would wait for something that the
-//! planner knows will not happen.
+//! commands are applied to a copy of the state, and `plan::assign` computes the result. The leader uses the same
+//! function, so this module needs no placement rules. Without this prediction, an operator would wait for something
+//! that the planner knows will not happen.
 //!
-//! Refused are: a move that would not end on the named node, or that the manifests would reverse at once; a move away
-//! or a drain that would leave a resource without a node, although the manifests allow other nodes; a drain that a
-//! resource will not follow (maintenance, a failed stop); a stop that the resource itself will not follow. A resource
-//! that may run only on this node is stopped, with what must be beside it, and so is one that needs a stopped one: the
-//! answer says so. `force` overrides all these refusals. Pure.
+//! These operations are refused unless `force` is set:
+//!
+//! A move is refused if the resource would not arrive on the named node, or if the manifests would move it back at
+//! once. A ban or a drain is refused if a resource would stay on the node (maintenance, a failed stop), or would run
+//! nowhere although the manifests allow other nodes. A stop is refused if the resource would keep running.
+//!
+//! Some stops only cause a warning: those of resources that may run only on the vacated node, of resources colocated
+//! with them, and of resources that depend on a stopped one. Pure.
 
 use super::{state_after, stopped_by_manifest};
 use crate::error::{ApiError, ErrorCode};
@@ -21,7 +24,7 @@ use hafen_state::{Command, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// How many reasons one refusal names. `hafen why` shows all of them.
+/// The maximum number of reasons in one error message. `hafen why` shows all of them.
 const MAX_REASONS: usize = 5;
 
 /// The predicted result of an operation.
@@ -33,19 +36,21 @@ pub struct PreflightResult {
     pub stop_warnings: Vec<String>,
 }
 
-/// Asks the planner for the result of these commands.
+/// Predicts what the commands of an operation would do, by running the planner on a copy of the state. Fails if the
+/// operation would not succeed.
 pub fn preflight(
     state: &State,
     operation: &Operation,
     commands: &[Command],
     force: bool,
 ) -> Result<PreflightResult, ApiError> {
-    // If `apply` refuses a command here, predict nothing. The proposal will fail with the proper message.
-    let Ok(after) = state_after(state, commands) else { return Ok(PreflightResult::default()) };
-    let Some(spec) = after.spec().cloned() else { return Ok(PreflightResult::default()) };
+    // If `State::apply` refuses a command, skip the prediction. The real proposal will be refused too, and reports the
+    // error.
+    let Ok(next_state) = state_after(state, commands) else { return Ok(PreflightResult::default()) };
+    let Some(spec) = next_state.spec().cloned() else { return Ok(PreflightResult::default()) };
     let is_temporary =
         commands.iter().any(|command| matches!(command, Command::SetOverride { expires_ms: Some(_), .. }));
-    let checker = PreflightChecker { before: state, after: &after, spec, force };
+    let checker = PreflightChecker { current_state: state, next_state: &next_state, spec, force };
     if !force && matches!(operation, Operation::Move { .. } | Operation::Ban { .. } | Operation::Drain { .. }) {
         checker.check_files_usable()?;
     }
@@ -86,26 +91,27 @@ pub fn preflight(
 
 /// Compares the assignments before and after the commands of an operation.
 struct PreflightChecker<'a> {
-    before: &'a State,
-    after: &'a State,
+    current_state: &'a State,
+    next_state: &'a State,
     spec: Arc<Spec>,
-    /// Whether the operator overrides all refusals.
+    /// Whether the operator gave `--force`, which skips all refusals.
     force: bool,
 }
 
 impl PreflightChecker<'_> {
-    /// Refuses to send a running service to a node that cannot use its files.
+    /// Refuses to move a running service to a node on which its configuration files have an error.
     fn check_files_usable(&self) -> Result<(), ApiError> {
         if self.spec.files.is_empty() {
             return Ok(());
         }
-        for (InstanceId { resource, .. }, placement) in &plan::assign(&self.spec, self.after).placements {
+        for (InstanceId { resource, .. }, placement) in &plan::assign(&self.spec, self.next_state).placements {
             let Some(node) = placement.as_ref().map(|placement| &placement.node) else { continue };
-            let is_arriving = self.before.claims_of(resource).next().is_some()
-                && self.before.claim_using_files(&resource.into(), node).is_none();
+            let is_arriving = self.current_state.claims_of(resource).next().is_some()
+                && self.current_state.claim_using_files(&resource.into(), node).is_none();
             let mut file_sets = self.spec.files.read_by(resource);
             if is_arriving
-                && let Some(reason) = file_sets.find_map(|file_set| self.before.file_error(&self.spec, file_set, node))
+                && let Some(reason) =
+                    file_sets.find_map(|file_set| self.current_state.file_error(&self.spec, file_set, node))
             {
                 return Err(unsafe_error(format!(
                     "{resource} would go to {node}, where its files cannot be used: {reason}"
@@ -118,7 +124,7 @@ impl PreflightChecker<'_> {
 
     /// The instances that will be on the node after a move. Fails if a member would not arrive there.
     fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PreflightResult, ApiError> {
-        let plan = plan::assign(&self.spec, self.after);
+        let plan = plan::assign(&self.spec, self.next_state);
         let mut instances = Vec::new();
         let mut misplaced_member: Option<ResourceId> = None;
         for member in self.spec.primitives_of(resource) {
@@ -130,25 +136,26 @@ impl PreflightChecker<'_> {
             instances.extend(instances_on_node);
         }
         match misplaced_member {
-            Some(member) if !self.force => Err(self.move_refusal(resource, &member, to, &plan)),
+            Some(member) if !self.force => Err(self.explain_refused_move(resource, &member, to, &plan)),
             Some(_) | None => Ok(PreflightResult { instances, stop_warnings: Vec::new() }),
         }
     }
 
-    /// The instances that a move of a resource is about, with their nodes.
+    /// The instances that a move of the resource affects, each with its planned node. If hafen chooses the primary of
+    /// the resource, a move affects only the promoted instance.
     fn moved_instances<'p>(
         &self,
-        plan: &'p Assignment,
+        assignment: &'p Assignment,
         name: &'p ResourceId,
     ) -> impl Iterator<Item = (String, &'p NodeId)> {
         let only_promoted = self.spec.files.decides_roles(name);
-        placed_instances_in_role(plan, name, move |role| !only_promoted || role == Role::Promoted)
+        placed_instances_in_role(assignment, name, move |role| !only_promoted || role == Role::Promoted)
     }
 
-    /// Refuses a move that the manifests would reverse at once. A move without an end time is over when the resource
-    /// has arrived.
+    /// Refuses a move that the manifests would reverse at once. A move override without an expiry is removed as soon as
+    /// the resource has arrived.
     fn check_move_persists(&self, resource: &ResourceId, to: &NodeId) -> Result<(), ApiError> {
-        let mut dry_run = DryRun::new(&self.spec, self.after);
+        let mut dry_run = DryRun::new(&self.spec, self.next_state);
         let has_settled = dry_run.finish();
         let state = &mut dry_run.state;
         let members = self.spec.primitives_of(resource);
@@ -176,17 +183,23 @@ impl PreflightChecker<'_> {
     }
 
     /// Explains why a move would not reach its node.
-    fn move_refusal(&self, resource: &ResourceId, member: &ResourceId, to: &NodeId, plan: &Assignment) -> ApiError {
-        let obstacles = plan::obstacles_on_node(&self.spec, self.after, resource, to);
+    fn explain_refused_move(
+        &self,
+        resource: &ResourceId,
+        member: &ResourceId,
+        to: &NodeId,
+        assignment: &Assignment,
+    ) -> ApiError {
+        let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, to);
         if !obstacles.is_empty() {
             return obstacle_refusal(format!("{resource} cannot go to {to}"), &obstacles);
         }
-        if let Some(reason) = self.after.behind_reason(&self.spec, member, to) {
+        if let Some(reason) = self.next_state.behind_reason(&self.spec, member, to) {
             return unsafe_error(format!("{member} cannot be promoted on {to}: {reason}"))
                 .hint(format!("`hafen why {member}`"));
         }
-        let mut instances = plan.placements.keys().filter(|id| &id.resource == member);
-        let verdict = instances.next().and_then(|id| plan.verdicts.get(id));
+        let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
+        let verdict = instances.next().and_then(|id| assignment.verdicts.get(id));
         let (reason, hint) = match verdict {
             Some(Verdict::Blocked(Reason::Unmanaged)) => {
                 (Reason::Unmanaged.to_string(), "`hafen maintenance off` ends a maintenance".to_owned())
@@ -194,7 +207,7 @@ impl PreflightChecker<'_> {
             Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => {
                 (reason.to_string(), format!("`hafen why {member}`"))
             }
-            Some(Verdict::Keep | Verdict::Act) | None => match self.moved_instances(plan, member).next() {
+            Some(Verdict::Keep | Verdict::Act) | None => match self.moved_instances(assignment, member).next() {
                 Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
                 None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
             },
@@ -208,11 +221,11 @@ impl PreflightChecker<'_> {
         self.predict_evacuation(node, &summary, |name| members.contains(name))
     }
 
-    /// Names the services that will stop because they need the stopped one. Fails if the resource itself would not
+    /// Predicts which other services will stop because they depend on `resource`. Fails if `resource` itself would not
     /// stop.
     fn predict_stop(&self, resource: &ResourceId) -> Result<PreflightResult, ApiError> {
-        let current_assignment = plan::assign(&self.spec, self.before);
-        let next_assignment = plan::assign(&self.spec, self.after);
+        let current_assignment = plan::assign(&self.spec, self.current_state);
+        let next_assignment = plan::assign(&self.spec, self.next_state);
         let members = self.spec.primitives_of(resource);
         let mut still_placed = next_assignment
             .placements
@@ -236,8 +249,8 @@ impl PreflightChecker<'_> {
 
     /// The instances that are to run after a start, and the members that stay stopped.
     fn predict_start(&self, resource: &ResourceId) -> PreflightResult {
-        let current_assignment = plan::assign(&self.spec, self.before);
-        let next_assignment = plan::assign(&self.spec, self.after);
+        let current_assignment = plan::assign(&self.spec, self.current_state);
+        let next_assignment = plan::assign(&self.spec, self.next_state);
         let mut instances = BTreeSet::new();
         for (id, placement) in &next_assignment.placements {
             let was_placed = current_assignment.placements.get(id).is_some_and(Option::is_some);
@@ -245,62 +258,66 @@ impl PreflightChecker<'_> {
                 instances.insert(id.to_string());
             }
         }
-        let mut stops = Vec::new();
+        let mut stop_warnings = Vec::new();
         for member in self.spec.primitives_of(resource) {
             if let Some((_, location)) = stopped_by_manifest(&self.spec, [member]) {
-                stops.push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));
+                stop_warnings
+                    .push(format!("{member} stays stopped: its manifest says `targetRole: Stopped`{location}"));
             } else if !is_placed(&next_assignment, member) {
-                // Its row in the status says why it has no node.
+                // The member gets no node. List it anyway, so that `hafen start` finds it in the status and reports the
+                // reason.
                 instances.insert(member.to_string());
             } else {
                 instances.extend(placed_instances(&next_assignment, member).map(|(id, _)| id));
             }
         }
-        PreflightResult { instances: instances.into_iter().collect(), stop_warnings: stops }
+        PreflightResult { instances: instances.into_iter().collect(), stop_warnings }
     }
 
     fn predict_drain(&self, node: &NodeId) -> Result<PreflightResult, ApiError> {
         self.predict_evacuation(node, &format!("{node} cannot be emptied"), |_| true)
     }
 
-    /// Predicts where these resources go when they must leave a node.
+    /// Predicts the result of moving the resources that `must_leave` selects off `node`. Fails if one would stay there,
+    /// or would run nowhere although it may use other nodes.
     fn predict_evacuation(
         &self,
         node: &NodeId,
         summary: &str,
         must_leave: impl Fn(&ResourceId) -> bool,
     ) -> Result<PreflightResult, ApiError> {
-        let current_assignment = self.before.spec().map(|spec| plan::assign(spec, self.before));
-        let next_assignment = plan::assign(&self.spec, self.after);
-        let on_node: BTreeSet<&ResourceId> = self
-            .before
+        let current_assignment = self.current_state.spec().map(|spec| plan::assign(spec, self.current_state));
+        let next_assignment = plan::assign(&self.spec, self.next_state);
+        let resources_on_node: BTreeSet<&ResourceId> = self
+            .current_state
             .claims_on(node)
             .map(|(key, _)| &key.instance.resource)
             .filter(|name| must_leave(name))
             .collect();
         if !self.force {
-            check_all_leave(&next_assignment, &on_node, node, summary)?;
-            self.check_primaries_replaced(&next_assignment, &on_node, node, summary)?;
+            check_all_leave(&next_assignment, &resources_on_node, node, summary)?;
+            self.check_primaries_replaced(&next_assignment, &resources_on_node, node, summary)?;
         }
         let mut unplaced = Vec::new();
-        for name in on_node {
+        for name in resources_on_node {
             let was_placed = current_assignment.as_ref().is_some_and(|assignment| is_placed(assignment, name));
             if was_placed && !is_placed(&next_assignment, name) {
                 unplaced.push(name);
             }
         }
-        let pinned = self.pinned_to_node(&unplaced);
-        let stranded: Vec<&ResourceId> = unplaced.iter().copied().filter(|name| !pinned.contains(name)).collect();
-        if !stranded.is_empty() && !self.force {
+        let pinned_resources = self.pinned_to_node(&unplaced);
+        let stranded_resources: Vec<&ResourceId> =
+            unplaced.iter().copied().filter(|name| !pinned_resources.contains(name)).collect();
+        if !stranded_resources.is_empty() && !self.force {
             let obstacles: Vec<PlacementObstacle> =
-                stranded.iter().flat_map(|name| self.obstacles_elsewhere(name, node)).collect();
-            let names: Vec<&str> = stranded.iter().map(|name| name.as_str()).collect();
+                stranded_resources.iter().flat_map(|name| self.obstacles_elsewhere(name, node)).collect();
+            let names: Vec<&str> = stranded_resources.iter().map(|name| name.as_str()).collect();
             let error = obstacle_refusal(format!("{summary}: {} would run nowhere", names.join(", ")), &obstacles);
             return Err(error.hint("`--force` stops it"));
         }
         let mut stop_warnings = Vec::new();
         for name in unplaced {
-            let reason = if pinned.contains(name) {
+            let reason = if pinned_resources.contains(name) {
                 format!("no node but {node} may run it")
             } else {
                 describe_obstacles(&self.obstacles_elsewhere(name, node))
@@ -319,7 +336,7 @@ impl PreflightChecker<'_> {
         summary: &str,
     ) -> Result<(), ApiError> {
         for name in resources.iter().filter(|name| self.spec.files.has_promote_if(name)) {
-            let is_primary_here = self.before.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
+            let is_primary_here = self.current_state.serving_primary(name).is_some_and(|(key, _)| key.node == *node);
             let gets_primary =
                 placed_instances_in_role(assignment, name, |role| role == Role::Promoted).next().is_some();
             if is_primary_here && is_placed(assignment, name) && !gets_primary {
@@ -330,26 +347,27 @@ impl PreflightChecker<'_> {
         Ok(())
     }
 
-    /// Selects the resources that the manifests allow on no other node, either by their own Locations or because they
-    /// must run together with such a resource.
+    /// Returns those of the `unplaced` resources that may run on only one node. Either their own Locations restrict
+    /// them, or they must run together with a resource that is restricted.
     fn pinned_to_node<'a>(&self, unplaced: &[&'a ResourceId]) -> BTreeSet<&'a ResourceId> {
-        let movable = plan::resources_with_failover(&self.spec, self.after);
-        let mut pinned: BTreeSet<&ResourceId> =
-            unplaced.iter().copied().filter(|name| !movable.contains(*name)).collect();
+        let movable_resources = plan::resources_with_failover(&self.spec, self.next_state);
+        let mut pinned_resources: BTreeSet<&ResourceId> =
+            unplaced.iter().copied().filter(|name| !movable_resources.contains(*name)).collect();
         loop {
-            let followers: Vec<&ResourceId> = unplaced
+            let colocated_resources: Vec<&ResourceId> = unplaced
                 .iter()
                 .copied()
-                .filter(|name| !pinned.contains(name) && self.is_colocated_with(name, &pinned))
+                .filter(|name| !pinned_resources.contains(name) && self.is_colocated_with(name, &pinned_resources))
                 .collect();
-            if followers.is_empty() {
-                return pinned;
+            if colocated_resources.is_empty() {
+                return pinned_resources;
             }
-            pinned.extend(followers);
+            pinned_resources.extend(colocated_resources);
         }
     }
 
-    /// Whether a resource must be on the node of one of these: in their group, or by a colocation.
+    /// Whether resource `name` must run on the same node as one of `others`, because they share a group or a required
+    /// Colocation.
     fn is_colocated_with(&self, name: &ResourceId, others: &BTreeSet<&ResourceId>) -> bool {
         if self.spec.group_of(name).is_some_and(|group| self.contains_any(group, others)) {
             return true;
@@ -362,15 +380,15 @@ impl PreflightChecker<'_> {
         })
     }
 
-    /// Whether a resource, group or clone is or contains one of these resources.
+    /// Whether `parent` is one of `resources`, or is a group or clone with one of them as a member.
     fn contains_any(&self, parent: &ResourceId, resources: &BTreeSet<&ResourceId>) -> bool {
         self.spec.primitives_of(parent).iter().any(|member| resources.contains(member))
     }
 
-    /// The obstacles that keep a resource off all nodes except the one that it leaves.
+    /// The reasons why `resource` cannot run on any node other than `vacated_node`.
     fn obstacles_elsewhere(&self, resource: &ResourceId, vacated_node: &NodeId) -> Vec<PlacementObstacle> {
-        let others = self.spec.resource_nodes().filter(|node| *node != vacated_node);
-        others.flat_map(|node| plan::obstacles_on_node(&self.spec, self.after, resource, node)).collect()
+        let other_nodes = self.spec.resource_nodes().filter(|node| *node != vacated_node);
+        other_nodes.flat_map(|node| plan::obstacles_on_node(&self.spec, self.next_state, resource, node)).collect()
     }
 }
 
@@ -405,16 +423,19 @@ fn is_placed(assignment: &Assignment, name: &ResourceId) -> bool {
 }
 
 /// The instances of a resource that have a node, with the node.
-fn placed_instances<'a>(plan: &'a Assignment, name: &'a ResourceId) -> impl Iterator<Item = (String, &'a NodeId)> {
-    placed_instances_in_role(plan, name, |_| true)
+fn placed_instances<'a>(
+    assignment: &'a Assignment,
+    name: &'a ResourceId,
+) -> impl Iterator<Item = (String, &'a NodeId)> {
+    placed_instances_in_role(assignment, name, |_| true)
 }
 
 fn placed_instances_in_role<'a>(
-    plan: &'a Assignment,
+    assignment: &'a Assignment,
     name: &'a ResourceId,
     accepts_role: impl Fn(Role) -> bool,
 ) -> impl Iterator<Item = (String, &'a NodeId)> {
-    let placements = plan.placements.iter().filter(move |(id, _)| &id.resource == name);
+    let placements = assignment.placements.iter().filter(move |(id, _)| &id.resource == name);
     placements.filter_map(move |(id, placement)| {
         placement
             .as_ref()
@@ -425,29 +446,29 @@ fn placed_instances_in_role<'a>(
 
 fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiError {
     let mut error = unsafe_error(format!("{summary}: {}", describe_obstacles(obstacles)));
-    let mut unique = BTreeSet::new();
+    let mut seen_texts = BTreeSet::new();
     for obstacle in
-        root_obstacles(obstacles).filter(|obstacle| unique.insert(obstacle.hint.to_string())).take(MAX_REASONS)
+        root_obstacles(obstacles).filter(|obstacle| seen_texts.insert(obstacle.hint.to_string())).take(MAX_REASONS)
     {
         error = error.hint(obstacle.hint.to_string());
     }
     error
 }
 
-/// The obstacles to show. Obstacles that only follow from others are left out, unless there are no others.
+/// The obstacles that concern the resource itself. If there are none, returns those that come from other resources.
 fn root_obstacles(obstacles: &[PlacementObstacle]) -> impl Iterator<Item = &PlacementObstacle> {
     let has_own_obstacle = obstacles.iter().any(|obstacle| obstacle.cause == ObstacleCause::Itself);
     obstacles.iter().filter(move |obstacle| !has_own_obstacle || obstacle.cause == ObstacleCause::Itself)
 }
 
 fn describe_obstacles(obstacles: &[PlacementObstacle]) -> String {
-    let mut unique = BTreeSet::new();
+    let mut seen_texts = BTreeSet::new();
     let reasons: Vec<String> = root_obstacles(obstacles)
         .map(|obstacle| match &obstacle.origin {
             Some(origin) => format!("{} ({origin})", obstacle.reason),
             None => obstacle.reason.clone(),
         })
-        .filter(|reason| unique.insert(reason.clone()))
+        .filter(|reason| seen_texts.insert(reason.clone()))
         .take(MAX_REASONS)
         .collect();
     if reasons.is_empty() { "no other node may run it".to_owned() } else { reasons.join("; ") }

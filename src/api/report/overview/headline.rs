@@ -5,10 +5,10 @@ use crate::report::text::{format_estimate, names_with_verb, resource_of, timed_a
 use crate::types::{Health, Impact, PlanView, Problem, StatusView};
 use hafen_model::ActionKind;
 
-/// A problem whose title is longer than this, in bytes, gets a generic headline.
+/// The maximum length of a problem's title in the headline, in bytes. A longer title is replaced by a generic one.
 const MAX_TITLE_LEN: usize = 90;
 
-/// Says what is wrong, and when the cluster will have recovered by itself.
+/// The sentence at the top of the overview. It says what is wrong, and when the cluster will have recovered by itself.
 pub(super) fn headline(status: &StatusView, worst_problem: Option<&Problem>, plan: &PlanView) -> String {
     match status.health {
         Health::NoQuorum => return format!("{} has no quorum", status.node),
@@ -72,10 +72,10 @@ fn waiting_clause(problem: &Problem) -> String {
 fn describe_recovery(plan: &PlanView) -> Option<String> {
     let starts = timed_actions_with(plan, &[Impact::Start, Impact::Move, Impact::Restart, Impact::Promote]);
     let ready_in = format_estimate(starts.iter().map(|start| start.ends).max()?);
-    let starting = names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
+    let starting_clause = names_with_verb(starts.iter().map(|start| resource_of(&start.object)), "runs", "run")?;
     let unplaced = plan.unplaced.iter().map(|unplaced| &unplaced.instance);
     Some(match names_with_verb(unplaced, "stays off", "stay off") {
-        Some(staying_off) => format!("{staying_off}; {starting} in {ready_in}"),
-        None => format!("{starting} in {ready_in}"),
+        Some(staying_off) => format!("{staying_off}; {starting_clause} in {ready_in}"),
+        None => format!("{starting_clause} in {ready_in}"),
     })
 }

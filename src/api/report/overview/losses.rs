@@ -1,5 +1,5 @@
-//! Simulates the loss of each single component in the present state, as `hafen simulate` does, and caches the results
-//! until the cluster changes.
+//! Simulates the loss of each single node, rack, link and fencing device, as `hafen simulate` does. The results are
+//! cached until the cluster changes.
 
 use super::map::current_marks;
 use crate::report::planned::estimate_view;
@@ -13,10 +13,11 @@ use hafen_state::State;
 use hafen_whatif::{FaultSimulation, single_losses};
 use std::collections::BTreeMap;
 
+/// Caches what would happen if one node, rack, link or fencing device were lost.
 #[derive(Default)]
 pub struct LossCache {
     key: Option<CacheKey>,
-    /// By the label of the lost component.
+    /// The result of each simulation, keyed by the label of the lost component, such as `node n1`.
     results: BTreeMap<String, LossAnswer>,
 }
 
@@ -29,8 +30,14 @@ struct CacheKey {
 }
 
 impl LossCache {
-    /// Simulates the loss of `required_part`, and of further components while `has_time` returns true.
-    pub fn view(&mut self, state: &State, required_part: Option<&str>, has_time: impl Fn() -> bool) -> LossesView {
+    /// Returns the effect of losing each component of the cluster. Results that are not cached are simulated while
+    /// `has_time` returns true. The component `required_part` is always simulated.
+    pub fn simulate_losses(
+        &mut self,
+        state: &State,
+        required_part: Option<&str>,
+        has_time: impl Fn() -> bool,
+    ) -> LossesView {
         let mut view = LossesView::default();
         let (Some(spec), Some(target)) = (state.spec(), &state.target) else { return view };
         let key = Some(CacheKey {
@@ -57,8 +64,8 @@ impl LossCache {
     }
 }
 
-/// A digest of the parts of the state that decide where and how fast a resource fails over, and that the planner's
-/// `situation` leaves out.
+/// A digest of the state that decides where and how fast a resource fails over, such as node attributes and measured
+/// durations. It complements `hafen_plan::situation`, which does not cover these.
 fn failover_inputs_digest(state: &State) -> Digest {
     let nodes: Vec<_> =
         state.nodes.values().map(|node| (&node.attributes, &node.permanent_attributes, &node.bad_devices)).collect();
@@ -93,10 +100,10 @@ fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFau
     let mut marks_after = current_marks(simulation.state());
     for (resource, before) in current_marks(state) {
         let after = marks_after.remove(&resource).unwrap_or_default();
-        let own_outages: Vec<&PredictedOutage> =
+        let resource_outages: Vec<&PredictedOutage> =
             outages.iter().filter(|outage| outage.instance.resource.as_str() == resource).collect();
-        if is_interrupted(&before, &after, &own_outages) {
-            loss.outages.insert(resource.clone(), outage_duration(spec, &own_outages));
+        if is_interrupted(&before, &after, &resource_outages) {
+            loss.outages.insert(resource.clone(), outage_duration(spec, &resource_outages));
         }
         if after != before {
             loss.marks.insert(resource, with_vacated_nodes(before, after));
@@ -106,17 +113,17 @@ fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFau
     loss
 }
 
-/// Whether a resource serves after the loss, but on no node without a break. A promoted resource serves only where it
-/// is promoted.
+/// Whether the loss interrupts a resource temporarily: it runs afterwards, but on no node does it run throughout. For a
+/// promotable resource only the promoted instance counts. `before` and `after` are its status on each node.
 fn is_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
-    let serving = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
+    let serving_mark = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
     for (node, mark) in before {
         let restarts = outages.iter().any(|outage| outage.node.as_str() == node);
-        if *mark == serving && after.get(node) == Some(&serving) && !restarts {
+        if *mark == serving_mark && after.get(node) == Some(&serving_mark) && !restarts {
             return false;
         }
     }
-    after.values().any(|mark| *mark == serving)
+    after.values().any(|mark| *mark == serving_mark)
 }
 
 /// The longest of the outages, plus the time that it takes to detect the loss. None if it is unknown.
@@ -126,7 +133,8 @@ fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<Estimate
     Some(duration)
 }
 
-/// Adds `Gone` to the marks after a loss for each node that the resource has left.
+/// Returns the status per node after a loss (`after`), with `Mark::Gone` added for each node on which the resource ran
+/// only before the loss.
 fn with_vacated_nodes(before: Marks, mut after: Marks) -> Marks {
     for (node, mark) in before {
         if mark.serves() {
@@ -146,8 +154,8 @@ fn describe_loss(loss: &LossAnswer) -> String {
         (LackView::NotPromoted, "is promoted nowhere", "are promoted nowhere"),
         (LackView::TooFewCopies, "has too few copies", "have too few copies"),
     ] {
-        let affected = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
-        if let Some(clause) = names_with_verb(affected.map(|unplaced| &unplaced.resource), singular, plural) {
+        let affected_resources = loss.homeless.iter().filter(|unplaced| unplaced.lack == lack);
+        if let Some(clause) = names_with_verb(affected_resources.map(|unplaced| &unplaced.resource), singular, plural) {
             return clause;
         }
     }

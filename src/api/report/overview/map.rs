@@ -1,4 +1,5 @@
-//! The map of a cluster: its resources in their order of start, and the state of each on every node. Pure.
+//! Builds the service map: a table with a row for each resource in start order, and a column for each node. A cell
+//! holds a `Mark`, the status of the resource on that node. Pure.
 
 use crate::report::problems::causes::is_lost;
 use crate::report::text::resource_of;
@@ -9,13 +10,15 @@ use petgraph::graph::DiGraph;
 use petgraph::visit::DfsPostOrder;
 use std::collections::BTreeMap;
 
-/// Parameters that say what a resource is, and that are never secret.
+/// Agent parameters whose value describes a resource to people, such as its IP address. They are never secret.
 const DESCRIPTIVE_PARAMS: [&str; 3] = ["ip", "directory", "drbd_resource"];
 
-/// The marks of all resources that have any, by the name of the resource.
+/// The current status of each resource on each node, keyed by resource name. Resources that are on no node are left
+/// out.
 pub fn current_marks(state: &State) -> BTreeMap<String, Marks> {
     let mut marks = BTreeMap::new();
-    // A later mark replaces an earlier one: a claim says more than a past failure, and that more than an assignment.
+    // Each loop overwrites the marks of the loop before it: a claim wins over a past failure, which wins over an
+    // assignment.
     for (instance, assignment) in &state.assignment {
         set_mark(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
     }
@@ -46,7 +49,7 @@ fn claim_mark(state: &State, node: &NodeId, claim: &Claim) -> Mark {
     }
 }
 
-/// The present map. Empty before the first push.
+/// The table of resources and nodes that shows what runs where now. Empty before the first push.
 pub fn map_view(state: &State, status: &StatusView) -> MapView {
     let Some(spec) = state.spec() else { return MapView::default() };
     let mut nodes = Vec::new();
@@ -61,12 +64,12 @@ pub fn map_view(state: &State, status: &StatusView) -> MapView {
     let mut map = MapView { nodes, rows: ordered_rows(spec) }.with(current_marks(state));
 
     // The status lists the most urgent instance of a resource first.
-    let mut most_urgent: BTreeMap<&str, &ResourceView> = BTreeMap::new();
+    let mut most_urgent_instances: BTreeMap<&str, &ResourceView> = BTreeMap::new();
     for instance in &status.resources {
-        most_urgent.entry(instance.resource()).or_insert(instance);
+        most_urgent_instances.entry(instance.resource()).or_insert(instance);
     }
     for row in &mut map.rows {
-        let Some(instance) = most_urgent.get(row.name.as_str()) else { continue };
+        let Some(instance) = most_urgent_instances.get(row.name.as_str()) else { continue };
         if instance.verdict.held_up == HeldUp::NoQuorum {
             row.marks.insert(status.node.clone(), Mark::Gone);
         }
@@ -89,7 +92,7 @@ fn row_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
     Some(note)
 }
 
-/// The capacity of a node of which the largest share is in use.
+/// Of the node's capacities (such as CPU or memory), the one with the highest utilization.
 fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<CapacityView> {
     let mut capacities = Vec::new();
     for (name, &total) in spec.nodes[node].capacity.iter().filter(|(_, total)| **total > 0) {
@@ -106,7 +109,8 @@ fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<Capaci
     capacities.into_iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
 }
 
-/// One row without marks for each resource. The members of a group stay together.
+/// One row of the service map for each resource, in start order and with empty cells. The members of a group stay
+/// together.
 fn ordered_rows(spec: &Spec) -> Vec<MapRow> {
     let orderings = start_orderings(spec);
     let mut predecessors: BTreeMap<&ResourceId, Vec<String>> = BTreeMap::new();
@@ -161,8 +165,8 @@ fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
     orderings
 }
 
-/// The clones, and the groups and resources that are not part of another one. They are in the order of their
-/// documents, except that each comes after those that start before it.
+/// The top-level objects: clones, and the groups and resources that are not part of a clone or group. They are in
+/// manifest order, except that each comes after the objects that must start before it.
 fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>]) -> Vec<&'a ResourceId> {
     let mut top_level_of: BTreeMap<&ResourceId, &ResourceId> = spec.resources.keys().map(|name| (name, name)).collect();
     for top_level in spec.groups.keys().chain(spec.clones.keys()) {
@@ -175,30 +179,30 @@ fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>])
 
     // Edges point to what starts earlier, so a post-order walk visits that first. The walk tolerates cycles.
     let mut graph = DiGraph::<&ResourceId, ()>::new();
-    let mut indexes = BTreeMap::new();
+    let mut graph_indexes = BTreeMap::new();
     for (name, _) in in_document_order {
         let top_level = top_level_of[name];
-        indexes.entry(top_level).or_insert_with(|| graph.add_node(top_level));
+        graph_indexes.entry(top_level).or_insert_with(|| graph.add_node(top_level));
     }
     for ordering in orderings {
-        if let Some(&later) = top_level_of.get(ordering.then).and_then(|name| indexes.get(name))
-            && let Some(&earlier) = top_level_of.get(ordering.first).and_then(|name| indexes.get(name))
+        if let Some(&later) = top_level_of.get(ordering.then).and_then(|name| graph_indexes.get(name))
+            && let Some(&earlier) = top_level_of.get(ordering.first).and_then(|name| graph_indexes.get(name))
         {
             graph.add_edge(later, earlier, ());
         }
     }
-    let mut ordered = Vec::new();
+    let mut start_order = Vec::new();
     let mut walk = DfsPostOrder::empty(&graph);
     for start in graph.node_indices() {
         walk.move_to(start);
         while let Some(index) = walk.next(&graph) {
-            ordered.push(graph[index]);
+            start_order.push(graph[index]);
         }
     }
-    ordered
+    start_order
 }
 
-/// The most telling parameter of a resource, or else the name of its agent.
+/// A short description of a resource: the value of one of `DESCRIPTIVE_PARAMS`, or else the name of its agent.
 fn describe_resource(resource: &Resource) -> String {
     if let Some(value) = DESCRIPTIVE_PARAMS.iter().find_map(|param| resource.params.get(*param)) {
         return value.clone();

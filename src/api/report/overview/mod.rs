@@ -17,28 +17,30 @@ use hafen_state::{ClaimKey, OpRecord, State};
 use std::collections::BTreeSet;
 use steps::StepAdviser;
 
-/// The overview for a status that this daemon made of `state`.
-pub fn overview(state: &State, status: &StatusView, commands_of: OperationCommands<'_>) -> OverviewView {
+/// Builds the overview. `status` must have been computed from `state` by this daemon, because the overview needs fields
+/// that are not serialized.
+pub fn overview(state: &State, status: &StatusView, prepare_commands: OperationCommands<'_>) -> OverviewView {
     let mut map = map::map_view(state, status);
     let mut problems = status.detected_problems.clone();
     if problems.iter().all(|problem| problem.kind.failed_on().is_none())
-        && let Some(problem) = retried_start(state, &map)
+        && let Some(problem) = retried_start_problem(state, &map)
     {
         problems.insert(0, problem);
     }
-    let causes: BTreeSet<&str> =
+    let causing_resources: BTreeSet<&str> =
         problems.iter().filter_map(|problem| problem.kind.instance()).map(resource_of).collect();
     for row in &mut map.rows {
-        row.wrong = causes.contains(row.name.as_str());
+        row.wrong = causing_resources.contains(row.name.as_str());
     }
 
     let mut plan = pending_plan(state, status);
-    // A plan assumes that fencing succeeds, so its actions are not under way while a node cannot be proven off.
+    // The plan assumes that fencing succeeds. While a lost node cannot be proven off, none of the planned actions can
+    // begin, so show none.
     if problems.iter().any(|problem| problem.kind.needs_fence_confirmation()) {
         plan.actions.clear();
     }
     let steps = match status.leader {
-        Some(_) => StepAdviser { state, status, commands_of }.steps(problems.first().map(|problem| &problem.kind)),
+        Some(_) => StepAdviser { state, status, prepare_commands }.steps(problems.first().map(|problem| &problem.kind)),
         None => Vec::new(),
     };
     OverviewView {
@@ -64,8 +66,9 @@ fn pending_plan(state: &State, status: &StatusView) -> PlanView {
     PlanView::default()
 }
 
-/// The latest failed start that is being retried. The status does not list it, because the instance is not held up.
-fn retried_start(state: &State, map: &MapView) -> Option<Problem> {
+/// The latest failed start that is being retried, as a problem. The status does not list it, because the instance is
+/// neither blocked nor waiting.
+fn retried_start_problem(state: &State, map: &MapView) -> Option<Problem> {
     let failed_starts = state.history.iter().filter(|(key, record)| record.start_failed && is_retried(state, key));
     let (key, record) = failed_starts.max_by_key(|(_, record)| record.last_failure_ms)?;
     Some(Problem {
@@ -86,8 +89,8 @@ fn is_retried(state: &State, key: &ClaimKey) -> bool {
     is_placed && !state.claims_of(&key.instance.resource).any(|(_, claim)| claim.is_running())
 }
 
-/// The action that a record's last failure is about. The record on the destination of a failed migration has the text
-/// from the source node, so every node is tried.
+/// The agent action that failed, parsed from the failure text in `record`. The text names a node. After a failed
+/// migration that is the source node and not the node of `key`, so all nodes are tried.
 fn failed_action(state: &State, key: &ClaimKey, record: &OpRecord) -> Option<ActionKind> {
     for node in std::iter::once(&key.node).chain(state.nodes.keys()) {
         let key = ClaimKey { instance: key.instance.clone(), node: node.clone() };
@@ -98,7 +101,7 @@ fn failed_action(state: &State, key: &ClaimKey, record: &OpRecord) -> Option<Act
     None
 }
 
-/// The resources that do not run and that start after this one, directly or indirectly.
+/// The resources that do not run and that start after `resource`, directly or indirectly.
 fn stopped_dependents(map: &MapView, resource: &str) -> Vec<String> {
     let mut dependents = Vec::new();
     // The rows are in their order of start, so one pass also finds the indirect dependents.

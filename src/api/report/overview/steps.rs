@@ -1,4 +1,4 @@
-//! Finds the steps that help with a problem. Each operation is tried with the planner before it is suggested.
+//! Suggests what an operator can do about a problem. Each operation is tried with the planner before it is suggested.
 
 use crate::report::planned::predict;
 use crate::report::text::{describe_impact, label_and_command, resource_of};
@@ -6,7 +6,7 @@ use crate::types::{Impact, OperateRequest, Operation, PlanView, ProblemKind, Sta
 use hafen_model::Kind;
 use hafen_state::{Command, Override, OverrideKind, OverrideScope, State};
 
-/// How many overrides are tried as the cause of a problem. Each costs a plan.
+/// The maximum number of overrides that are tested as the possible cause of a problem. Each test runs the planner.
 const MAX_OVERRIDES_TRIED: usize = 3;
 
 /// Returns the commands that a request would become, or None if it would be refused. The caller provides this, because
@@ -32,14 +32,15 @@ pub fn operation_to_end(override_: &Override) -> Option<Operation> {
     }
 }
 
+/// Suggests steps with which an operator can solve a problem.
 pub(super) struct StepAdviser<'a> {
     pub state: &'a State,
     pub status: &'a StatusView,
-    pub commands_of: OperationCommands<'a>,
+    pub prepare_commands: OperationCommands<'a>,
 }
 
 impl StepAdviser<'_> {
-    /// The steps for the worst problem, or else for a commit on trial. The best step comes first.
+    /// The suggested steps for `problem`, or else for a commit on trial. The best step comes first.
     pub fn steps(&self, problem: Option<&ProblemKind>) -> Vec<StepView> {
         if let Some(problem) = problem
             && let Some(instance) = problem.instance()
@@ -54,33 +55,33 @@ impl StepAdviser<'_> {
             && problem.needs_fence_confirmation()
         {
             let confirm_off = Operation::ConfirmOff { node: node.clone(), boot: None };
-            steps.extend(self.step(confirm_off, "Only if you have seen that it is off: "));
+            steps.extend(self.operation_step(confirm_off, "Only if you have seen that it is off: "));
         } else if self.status.rollout.trial == TrialView::On {
             let revision = self.status.target.as_ref().map(|target| target.revision.clone());
-            steps.extend(self.step(Operation::Confirm { revision }, "It is on trial. "));
-            steps.extend(self.step(Operation::Rollback, ""));
+            steps.extend(self.operation_step(Operation::Confirm { revision }, "It is on trial. "));
+            steps.extend(self.operation_step(Operation::Rollback, ""));
         } else if let Some(ProblemKind::Alarm { .. }) = problem {
-            steps.extend(self.step(Operation::Acknowledge { about: None }, ""));
+            steps.extend(self.operation_step(Operation::Acknowledge { about: None }, ""));
         }
         steps
     }
 
-    /// The steps for a resource that has failed.
+    /// Suggests what an operator can do about a failed resource: roll back, edit its manifest, or retry.
     fn steps_after_failure(&self, resource: &str) -> Vec<StepView> {
         let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
-        let retry = self.step(cleanup, "If you have mended the cause on the node: ");
-        let edit = self.edit_step(resource);
-        // A retry that is under way also starts the resource, so a plan alone does not show that the commit is to
-        // blame.
+        let retry_step = self.operation_step(cleanup, "If you have mended the cause on the node: ");
+        let edit_step = self.edit_step(resource);
+        // Suggest a rollback first only if the latest commit changed this resource. That the rollback's plan starts the
+        // resource proves nothing, because a pending retry would start it too.
         if self.changed_since_last_good(resource)
             && let Some(rollback) = self.step_that_starts(Operation::Rollback, resource)
         {
-            return [Some(rollback), edit, retry].into_iter().flatten().collect();
+            return [Some(rollback), edit_step, retry_step].into_iter().flatten().collect();
         }
-        [retry, edit].into_iter().flatten().collect()
+        [retry_step, edit_step].into_iter().flatten().collect()
     }
 
-    /// The steps for a resource that cannot run although it has not failed.
+    /// Suggests what an operator can do about a resource that cannot run although it has not failed.
     fn steps_to_unblock(&self, resource: &str) -> Vec<StepView> {
         let mut steps = Vec::new();
         for operation in self.state.overrides.values().filter_map(operation_to_end).take(MAX_OVERRIDES_TRIED) {
@@ -91,14 +92,14 @@ impl StepAdviser<'_> {
         steps
     }
 
-    /// Whether the target runs the resource differently than the last good target did.
+    /// Whether the settings of the resource differ between the target and the last good commit.
     fn changed_since_last_good(&self, resource: &str) -> bool {
-        let Some(current) = self.state.spec() else { return false };
+        let Some(current_spec) = self.state.spec() else { return false };
         let Some(last_good) = self.state.last_good_spec() else { return false };
-        let (Some(new), Some(old)) = (current.resources.get(resource), last_good.resources.get(resource)) else {
+        let (Some(new), Some(old)) = (current_spec.resources.get(resource), last_good.resources.get(resource)) else {
             return true;
         };
-        !new.has_same_run_settings(old) || !current.has_same_extras(last_good, &resource.into())
+        !new.has_same_run_settings(old) || !current_spec.has_same_extras(last_good, &resource.into())
     }
 
     /// The step to edit the manifest of a resource. None if no manifest has it.
@@ -114,7 +115,7 @@ impl StepAdviser<'_> {
     }
 
     /// The step for an operation, with `preface` before its predicted result. None if it would be refused.
-    fn step(&self, operation: Operation, preface: &str) -> Option<StepView> {
+    fn operation_step(&self, operation: Operation, preface: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
         Some(step_view(operation, preface, &plan))
     }
@@ -138,7 +139,7 @@ impl StepAdviser<'_> {
             dry_run: true,
             force: false,
         };
-        let commands = (self.commands_of)(&request)?;
+        let commands = (self.prepare_commands)(&request)?;
         predict(self.state, commands, self.status.now_ms).ok()
     }
 }

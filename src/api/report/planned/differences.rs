@@ -10,7 +10,7 @@ use hafen_model::text::redact::REDACTED;
 use hafen_model::{ListedField, ListedObject, ManifestListing};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The changes from `old` to `new`. The caller fills in `from` and `to` of the view.
+/// The changes from `old` to `new`. The caller must fill in the revisions `from` and `to` of the result.
 pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
     let mut view = DiffView::default();
     let old_redacted = old.redacted();
@@ -32,7 +32,8 @@ pub fn differences(old: &ManifestListing, new: &ManifestListing) -> DiffView {
     view
 }
 
-/// A document of one tree, and the same document without its secrets.
+/// One side (old or new) of the comparison of a manifest: the document itself, and the document with its secrets
+/// hidden.
 #[derive(Clone, Copy)]
 struct DiffSide<'a> {
     object: Option<&'a ListedObject>,

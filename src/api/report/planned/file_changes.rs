@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// After this time, the comparison of two long and very different texts settles for a longer result.
+/// The time limit for diffing two versions of a file. After it, the diff is still correct, but may not be the shortest
+/// one.
 const DIFF_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Where the resources will be under a spec.
+/// The nodes on which the planner would place the resources if `spec` became the target.
 pub fn planned_placements(spec: &Spec, state: &State) -> ServicePlacements {
     let assignment = plan::assign(spec, state);
     let placed = assignment.placements.iter().filter_map(|(instance, placement)| Some((instance, placement.as_ref()?)));
@@ -40,7 +41,8 @@ impl<'a> FilePreview<'a> {
         }
     }
 
-    /// The files of a set on a node, and the role that they are for. None if the node does not get them.
+    /// Renders a file set for a node. Also returns the role (promoted or not) for which it was rendered. None if the
+    /// node does not get the file set.
     pub fn render(&self, id: &FileSetId, node: &NodeId) -> Option<(Role, Result<RenderedFiles, TemplateError>)> {
         let file_set = self.file_sets.sets.get(id).filter(|file_set| file_set.eligible_nodes.contains_key(node))?;
         let primary = id.resource().and_then(|resource| self.placements.get(resource)?.node.as_ref());
@@ -50,7 +52,7 @@ impl<'a> FilePreview<'a> {
         Some((role, self.renderer.render(id, context)))
     }
 
-    /// The files of a set on a node. Empty if the node does not get them.
+    /// Renders a file set for a node. Empty if the node does not get the file set.
     fn files_on(&self, id: &FileSetId, node: &NodeId) -> Result<RenderedFiles, TemplateError> {
         match self.render(id, node) {
             Some((_, files)) => files,
@@ -69,29 +71,30 @@ pub(super) struct FileChanges {
 
 /// Compares the files of the target with those of `spec`.
 pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
-    let old_sets = state.spec().map(|target| Arc::clone(&target.files)).unwrap_or_default();
-    let new_sets = &spec.files;
+    let old_file_sets = state.spec().map(|target| Arc::clone(&target.files)).unwrap_or_default();
+    let new_file_sets = &spec.files;
     let mut result = FileChanges::default();
-    if old_sets.is_empty() && new_sets.is_empty() {
+    if old_file_sets.is_empty() && new_file_sets.is_empty() {
         return result;
     }
     let assigned = state.assignment.iter().map(|(instance, assignment)| (instance, &assignment.to));
-    let old = FilePreview::new(&old_sets, hafen_state::resource_placements_of(assigned, |_, _| true));
-    let new = FilePreview::new(new_sets, planned_placements(spec, state));
-    // Templates can refer to the nodes of resources, so a move may change files of an unchanged set.
+    let old = FilePreview::new(&old_file_sets, hafen_state::resource_placements_of(assigned, |_, _| true));
+    let new = FilePreview::new(new_file_sets, planned_placements(spec, state));
+    // Templates can refer to the nodes of resources, so a move may change files of an unchanged file set.
     let placements_differ = old.placements != new.placements;
 
-    let ids: BTreeSet<&FileSetId> = old_sets.sets.keys().chain(new_sets.sets.keys()).collect();
-    for id in ids {
-        let old_set = old_sets.sets.get(id);
-        let set_differs = old_set.map(|set| set.stamp) != new_sets.sets.get(id).map(|set| set.stamp);
-        // An exported state has no templates.
-        if old_set.is_some_and(|set| set.parts.is_empty()) {
-            if set_differs {
+    let file_set_ids: BTreeSet<&FileSetId> = old_file_sets.sets.keys().chain(new_file_sets.sets.keys()).collect();
+    for id in file_set_ids {
+        let old_file_set = old_file_sets.sets.get(id);
+        let file_set_differs =
+            old_file_set.map(|file_set| file_set.stamp) != new_file_sets.sets.get(id).map(|file_set| file_set.stamp);
+        // A state that was exported from a cluster contains no templates, so the old files cannot be rendered.
+        if old_file_set.is_some_and(|file_set| file_set.parts.is_empty()) {
+            if file_set_differs {
                 result.warnings.insert(format!("the files of {id} may change; only the cluster can show how"));
             }
-        } else if set_differs || placements_differ {
-            let comparison = SetComparison { id, old: &old, new: &new };
+        } else if file_set_differs || placements_differ {
+            let comparison = FileSetComparison { id, old: &old, new: &new };
             result.changes.extend(comparison.changes(&mut result.warnings));
         }
     }
@@ -99,7 +102,7 @@ pub(super) fn file_changes(spec: &Spec, state: &State) -> FileChanges {
 }
 
 /// The old and the new version of one file set.
-struct SetComparison<'a> {
+struct FileSetComparison<'a> {
     id: &'a FileSetId,
     old: &'a FilePreview<'a>,
     new: &'a FilePreview<'a>,
@@ -113,8 +116,9 @@ struct FileVersions {
     new: Option<RenderedFile>,
 }
 
-impl SetComparison<'_> {
-    /// One change for each file and diff, with all nodes that have this diff. Templates that fail add a warning.
+impl FileSetComparison<'_> {
+    /// The changed files. Nodes on which a file changes in the same way share one entry. A template that fails to
+    /// render adds to `warnings`.
     fn changes(&self, warnings: &mut BTreeSet<String>) -> Vec<FileChange> {
         let nodes_by_versions = self.differing_files(warnings);
         let redactor = self.take_redactor();
@@ -122,7 +126,7 @@ impl SetComparison<'_> {
         for (FileVersions { path, old, new }, nodes) in nodes_by_versions {
             let change = ChangeKind::between(old.as_ref(), new.as_ref());
             let mut lines = Vec::new();
-            if old.is_none() && self.adopts(&path) {
+            if old.is_none() && self.adopts_existing_file(&path) {
                 lines.push("~ a file that lies there is replaced, and kept".to_owned());
             }
             if let Some(new) = &new {
@@ -141,14 +145,14 @@ impl SetComparison<'_> {
         changes
     }
 
-    /// The versions of the set that exist.
+    /// The old and the new version of the file set. One of them is missing if the file set is added or removed.
     fn versions(&self) -> impl Iterator<Item = &FileSet> {
         [self.old, self.new].into_iter().filter_map(|preview| preview.file_sets.sets.get(self.id))
     }
 
     /// Renders both versions on every node, and returns the files that differ, each with its nodes.
     fn differing_files(&self, warnings: &mut BTreeSet<String>) -> BTreeMap<FileVersions, Vec<String>> {
-        let nodes: BTreeSet<&NodeId> = self.versions().flat_map(|set| set.eligible_nodes.keys()).collect();
+        let nodes: BTreeSet<&NodeId> = self.versions().flat_map(|file_set| file_set.eligible_nodes.keys()).collect();
         let mut nodes_by_versions: BTreeMap<FileVersions, Vec<String>> = BTreeMap::new();
         for node in nodes {
             let (old_files, new_files) = match (self.old.files_on(self.id, node), self.new.files_on(self.id, node)) {
@@ -171,11 +175,11 @@ impl SetComparison<'_> {
         nodes_by_versions
     }
 
-    /// Hides the secret parameters of the set, and of the services that its templates have read. It must be called
-    /// after rendering, and resets the record of what was read.
+    /// Builds a redactor that hides the secret parameters of the file set, and of the services that its templates have
+    /// read. Call it after rendering. It clears the renderers' lists of services that were read.
     fn take_redactor(&self) -> SecretRedactor {
         let mut params = Vec::new();
-        for part in self.versions().flat_map(|set| &set.parts) {
+        for part in self.versions().flat_map(|file_set| &file_set.parts) {
             params.extend(&part.params);
         }
         for preview in [self.old, self.new] {
@@ -189,9 +193,9 @@ impl SetComparison<'_> {
     }
 
     /// Whether the new version replaces a file at this path that hafen did not write.
-    fn adopts(&self, path: &str) -> bool {
-        let Some(set) = self.new.file_sets.sets.get(self.id) else { return false };
-        set.files().any(|(file_path, file)| file_path == path && file.adopt)
+    fn adopts_existing_file(&self, path: &str) -> bool {
+        let Some(file_set) = self.new.file_sets.sets.get(self.id) else { return false };
+        file_set.files().any(|(file_path, file)| file_path == path && file.adopt)
     }
 }
 

@@ -1,8 +1,8 @@
-//! The actions and the cost of a new spec, in the form of the API.
+//! Builds the API view of a plan: the actions and outages that new manifests would cause.
 //!
-//! Input: spec and state. Output: the [`PlanView`] without the differences in the manifests, which the caller adds
-//! (`differences`), because only the caller has both texts. Pure. The daemon uses this for its own cluster, and some
-//! commands use it for a given spec and state.
+//! Input → output: a spec and a state → a [`PlanView`]. The caller adds the differences between the old and the new
+//! manifests, because only the caller has their text. Pure. The daemon uses this for the live cluster, and the command
+//! line for a spec and state from files.
 
 pub(crate) mod differences;
 pub mod file_changes;
@@ -45,7 +45,7 @@ pub fn predict(before: &State, commands: Vec<Command>, at_ms: u64) -> Result<Pla
     for result in results {
         result?;
     }
-    // A rollback changes the target, and is planned like a push.
+    // If the commands changed the target (a rollback), plan from the state before them, in the same way as for a push.
     let base_state = if state.target == before.target { &state } else { before };
     Ok(state.spec().map(|spec| plan_view(spec, base_state)).unwrap_or_default())
 }
@@ -121,9 +121,9 @@ impl PlanViewBuilder<'_> {
     /// Lists the changed resources that have no action, and counts the unchanged ones.
     fn add_resources_without_actions(&self, view: &mut PlanView, actions: &[PredictedAction]) {
         let Some(old_spec) = self.state.spec() else { return };
-        let with_actions: BTreeSet<&ResourceId> =
+        let resources_with_actions: BTreeSet<&ResourceId> =
             actions.iter().filter_map(|action| action.instance.as_ref()).map(|id| &id.resource).collect();
-        for (name, new) in self.spec.resources.iter().filter(|(name, _)| !with_actions.contains(name)) {
+        for (name, new) in self.spec.resources.iter().filter(|(name, _)| !resources_with_actions.contains(name)) {
             let Some(old) = old_spec.resources.get(name) else { continue };
             // `rank` is the position of the document among the others. A new position is not a change of the resource.
             if old_spec.has_same_extras(self.spec, name) && (Resource { rank: new.rank, ..old.clone() }) == *new {

@@ -10,7 +10,7 @@ use hafen_whatif::{
 };
 use std::fmt::Display;
 
-/// What happens, step by step, and how it ends.
+/// Converts a simulation to its JSON document: the events of each step, and the final placement of the resources.
 pub fn simulation_view(
     spec: &Spec,
     steps: &[Vec<SimulationEvent>],
@@ -77,7 +77,7 @@ fn story_line(spec: &Spec, step: u32, event: &SimulationEvent) -> StoryLine {
     StoryLine { step, round: event.round, ..describe_event(spec, &event.kind) }
 }
 
-/// The line for an event, without its step and round.
+/// Describes a simulated event. `step` and `round` of the result are 0; the caller fills them in.
 fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
     match event {
         SimulationEventKind::Fault(fault) => line(StoryWord::Fault, fault, ""),
@@ -99,7 +99,9 @@ fn describe_event(spec: &Spec, event: &SimulationEventKind) -> StoryLine {
         SimulationEventKind::WatchdogExpired { node } => {
             line(StoryWord::RunOut, node, "its watchdog has reset it, and its lease is over")
         }
-        SimulationEventKind::StepDone { kind, key, reason } => instance_line(spec, step_word(kind), key, reason),
+        SimulationEventKind::StepDone { kind, key, reason } => {
+            instance_line(spec, story_word_for_step(kind), key, reason)
+        }
         SimulationEventKind::StepFailed { operation, key } => {
             instance_line(spec, StoryWord::Fail, key, format!("its {operation} fails"))
         }
@@ -111,7 +113,7 @@ fn line(what: StoryWord, object: impl Display, reason: impl Display) -> StoryLin
     StoryLine { step: 0, round: 0, what, object: object.to_string(), node: None, reason: reason.to_string(), at: None }
 }
 
-/// A line about an instance on a node.
+/// Describes a simulated event that concerns an instance on a node.
 fn instance_line(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Display) -> StoryLine {
     StoryLine {
         node: Some(key.node.to_string()),
@@ -120,7 +122,7 @@ fn instance_line(spec: &Spec, what: StoryWord, key: &ClaimKey, reason: impl Disp
     }
 }
 
-fn step_word(kind: &StepKind) -> StoryWord {
+fn story_word_for_step(kind: &StepKind) -> StoryWord {
     match kind {
         StepKind::Start => StoryWord::Start,
         StepKind::Stop => StoryWord::Stop,

@@ -1,10 +1,12 @@
-//! Traces the instances that are held up to their root causes: lost nodes, and instances that nothing else holds up.
+//! Traces blocked and waiting instances to their root causes. A root cause is a lost node, or an instance that does not
+//! itself wait for another one.
 //!
 //! Input → output: the nodes and rows of a status → one [`Problem`] for each root cause. Pure.
 //!
-//! Invariant: an instance that only waits for a cause is listed in the problem of that cause, and has none of its own.
+//! Invariant: an instance that only waits for a root cause is listed in the problem of that cause. It gets no problem
+//! of its own.
 
-use super::Detector;
+use super::ProblemDetector;
 use crate::types::{
     HeldUp, InstanceFailure, MembershipView, NodeLoss, NodeView, Problem, ProblemKind, ResourceView, Verdict,
 };
@@ -14,7 +16,7 @@ use hafen_state::{ClaimKey, OpRecord};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The root causes, the worst first.
-pub(super) fn root_causes(detector: &Detector<'_>) -> Vec<Problem> {
+pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
     let mut finder = CauseFinder { detector, lost_nodes: BTreeMap::new(), held_up_rows: BTreeMap::new() };
     for node in detector.nodes.iter().filter(|node| is_lost(node)) {
         finder.lost_nodes.insert(&node.name, node);
@@ -58,24 +60,25 @@ pub fn is_lost(node: &NodeView) -> bool {
     }
 }
 
-/// Whether all links to a node are down. The answering node has no links to itself, and none to a node that was left
-/// behind.
+/// Whether all links to a node are down. The local node has no links to itself, and none to a node that `hafen recover`
+/// excluded, which always counts as silent.
 pub fn is_silent(node: &NodeView) -> bool {
     node.left_behind || (!node.links.is_empty() && node.links.iter().all(|link| !link.up))
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum RootCause<'a> {
-    /// A key of [`CauseFinder::lost_nodes`].
+    /// A lost node, by its name in [`CauseFinder::lost_nodes`].
     Node(&'a str),
-    /// A key of [`CauseFinder::held_up_rows`].
+    /// An instance that is blocked or waits, by its name in [`CauseFinder::held_up_rows`].
     Instance(&'a str),
 }
 
 struct CauseFinder<'a> {
-    detector: &'a Detector<'a>,
+    detector: &'a ProblemDetector<'a>,
     lost_nodes: BTreeMap<&'a str, &'a NodeView>,
-    /// The most urgent row that is held up, by the name of its instance and by the name of its resource.
+    /// The status rows of blocked or waiting instances. Each is stored under its instance name and its resource name;
+    /// the most urgent row wins.
     held_up_rows: BTreeMap<&'a str, &'a ResourceView>,
 }
 
@@ -99,39 +102,40 @@ impl<'a> CauseFinder<'a> {
         }
     }
 
-    /// Follows the dependencies of a row to the first one that does not wait for another instance.
+    /// Finds the root cause of a blocked or waiting instance, by following its dependencies until one waits for no
+    /// other instance.
     fn root_cause_of(&self, row: &'a ResourceView) -> RootCause<'a> {
-        let mut current = row;
+        let mut current_row = row;
         // Instances may wait for each other in a cycle.
         let mut visited = BTreeSet::new();
-        while let HeldUp::Dependency(name) = &current.verdict.held_up
+        while let HeldUp::Dependency(name) = &current_row.verdict.held_up
             && let Some(blocker) = self.held_up_rows.get(name.as_str()).copied()
-            && visited.insert(current.instance.as_str())
+            && visited.insert(current_row.instance.as_str())
         {
-            current = blocker;
+            current_row = blocker;
         }
-        let lost_node = match &current.verdict.held_up {
+        let lost_node = match &current_row.verdict.held_up {
             HeldUp::Node { name, .. } => self.lost_nodes.get(name.as_str()),
             HeldUp::NoNode => self.lost_nodes.values().next(),
             HeldUp::Unrelated | HeldUp::Dependency(_) | HeldUp::Failure(_) | HeldUp::NoQuorum => None,
         };
         match lost_node {
             Some(node) => RootCause::Node(&node.name),
-            None => RootCause::Instance(&current.instance),
+            None => RootCause::Instance(&current_row.instance),
         }
     }
 
-    /// The problem of a cause that holds up these rows.
+    /// Builds the problem for a root cause. `rows` are the status rows of the instances that it blocks or delays.
     fn problem(&self, cause: RootCause<'a>, rows: &[&ResourceView]) -> Problem {
-        let mut waiting: BTreeSet<String> = rows.iter().map(|row| row.instance.clone()).collect();
+        let mut waiting_instances: BTreeSet<String> = rows.iter().map(|row| row.instance.clone()).collect();
         let problem = match cause {
             RootCause::Node(name) => self.node_problem(self.lost_nodes[name], rows),
             RootCause::Instance(name) => {
-                waiting.remove(name);
+                waiting_instances.remove(name);
                 self.instance_problem(name, self.held_up_rows[name])
             }
         };
-        Problem { waiting: waiting.into_iter().collect(), ..problem }
+        Problem { waiting: waiting_instances.into_iter().collect(), ..problem }
     }
 
     fn node_problem(&self, node: &NodeView, rows: &[&ResourceView]) -> Problem {
@@ -144,7 +148,7 @@ impl<'a> CauseFinder<'a> {
         if node.membership == MembershipView::Fenced {
             return NodeLoss::Fenced;
         }
-        // A node can be suspect although it is heard, because its stop failed or it does not follow the log.
+        // A node can be suspect although it sends heartbeats: a stop failed on it, or it does not apply the Raft log.
         if node.is_heard(input.node.as_str())
             && let Some(member) = input.state.nodes.get(node.name.as_str())
             && let Some(suspicion) = &member.suspicion
@@ -190,7 +194,7 @@ impl<'a> CauseFinder<'a> {
         }
     }
 
-    /// The failures of the row's instance on all nodes. Empty if something else holds it up.
+    /// The recorded failures of the row's instance on all nodes. Empty unless a failure is what blocks the instance.
     fn recorded_failures(&self, row: &ResourceView) -> Vec<RecordedFailure<'a>> {
         let HeldUp::Failure(_) = row.verdict.held_up else { return Vec::new() };
         let Ok(instance) = row.instance.parse::<InstanceId>() else { return Vec::new() };
@@ -220,7 +224,8 @@ fn summarize_failures(latest: &RecordedFailure<'_>, failures: &[RecordedFailure<
     let Some(FailureText { action, outcome }) = latest.parse() else {
         return InstanceFailure::Other { message: latest.record.last_failure.clone() };
     };
-    let of_same_action = failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
-    let nodes = of_same_action.map(|failure| failure.key.node.to_string()).collect();
+    let same_action_failures =
+        failures.iter().filter(|failure| failure.parse().is_some_and(|text| text.action == action));
+    let nodes = same_action_failures.map(|failure| failure.key.node.to_string()).collect();
     InstanceFailure::Action { action, nodes, outcome: outcome.to_owned() }
 }

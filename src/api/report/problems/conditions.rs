@@ -1,6 +1,6 @@
 //! Detects the problems that follow from the state alone, and that degrade the cluster although all services run.
 //!
-//! The daemon merges these with its own conditions, and passes all of them to the status as messages.
+//! The daemon adds the warnings that only it knows, and passes all of them to the status as messages.
 
 use super::text;
 use crate::types::ProblemKind;
@@ -10,18 +10,19 @@ use hafen_state::{LevelTrustKey, Membership, PrimaryRecord, State};
 /// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
 const CATCH_UP_GRACE_MS: u64 = 15_000;
 
-/// The messages about files, replicas, fencing and the forge. `now_ms` is the present agreed time.
+/// Messages about everything that degrades the cluster although its services run: configuration files, replicas,
+/// fencing, and reports to the git server. `now_ms` is the current time by the clock in the Raft log.
 pub fn degrading_conditions(state: &State, now_ms: u64) -> Vec<String> {
-    let mut kinds = Vec::new();
+    let mut problems = Vec::new();
     for files in state.unsettled_files().iter().filter(|files| !files.is_under_way()) {
-        kinds.push(ProblemKind::Condition { message: files.to_string() });
+        problems.push(ProblemKind::Condition { message: files.to_string() });
     }
     if let Some(spec) = state.spec() {
-        kinds.extend(replica_problems(spec, state, now_ms));
-        kinds.extend(unproven_fencing(spec, state));
+        problems.extend(replica_problems(spec, state, now_ms));
+        problems.extend(unproven_fencing(spec, state));
     }
-    kinds.extend(unreachable_forge(state));
-    kinds.into_iter().map(|kind| text::line(&kind.into())).collect()
+    problems.extend(unreachable_forge(state));
+    problems.into_iter().map(|kind| text::line(&kind.into())).collect()
 }
 
 fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind> {
@@ -43,7 +44,8 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
     problems
 }
 
-/// The running replicas that could not take over from a serving primary, or the fact that none runs.
+/// One problem for each running replica that could not take over from the primary. If no replica runs beside the
+/// primary, that is the problem.
 fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
     let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
     let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();
@@ -60,7 +62,8 @@ fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: 
     problems
 }
 
-/// None if an online node is known to have all writes, or if no eligible node is online.
+/// The problem that no replica can be promoted, because none is known to have all writes. None if an online node has
+/// all writes, or if no eligible node is online.
 fn missing_primary(spec: &Spec, state: &State, resource: &ResourceId, primary: &PrimaryRecord) -> Option<ProblemKind> {
     let online_nodes = spec.files.of_resource(resource)?.eligible_nodes.keys().filter(|node| state.is_online(node));
     if online_nodes.clone().any(|node| state.behind_reason(spec, resource, node).is_none()) {
@@ -74,22 +77,23 @@ fn missing_primary(spec: &Spec, state: &State, resource: &ResourceId, primary: &
     })
 }
 
-/// Fencing that is disabled although it is needed, or that is not known to work.
+/// The problem that fencing is disabled although several nodes run services, or that some fencing levels were never
+/// tested.
 fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     if !spec.cluster.fencing.enabled {
         return (spec.resource_nodes().count() > 1).then_some(ProblemKind::FencingDisabled);
     }
-    let mut levels = Vec::new();
+    let mut untested_levels = Vec::new();
     for (name, node) in state.nodes.iter().filter(|(_, node)| node.membership != Membership::Left) {
         let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
         for level in 0..level_count {
             let Some(digest) = State::level_digest(node, level) else { continue };
             if !state.trust.contains_key(&LevelTrustKey { node: name.clone(), level, digest }) {
-                levels.push((name.clone(), level + 1));
+                untested_levels.push((name.clone(), level + 1));
             }
         }
     }
-    if levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels }) }
+    if untested_levels.is_empty() { None } else { Some(ProblemKind::FencingUntested { levels: untested_levels }) }
 }
 
 fn unreachable_forge(state: &State) -> Option<ProblemKind> {

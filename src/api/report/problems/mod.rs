@@ -18,55 +18,57 @@ use hafen_state::deploy::rollout::Trial;
 use hafen_state::{SECTIONS_LEVEL, State};
 use std::collections::BTreeSet;
 
-/// How long an alarm keeps the cluster degraded if nothing ends it. An operator who looks once a day then sees it.
+/// How long an open alarm keeps the cluster's health `Degraded`. It is a day, so that an operator who looks once a day
+/// sees the alarm.
 pub(crate) const ALARM_DEGRADES_MS: u64 = 24 * 3600 * 1000;
 
-/// How long an agent may take, after its start, until it allows a promotion.
+/// How long a promotable resource may run without a primary before that counts as a problem. Its agent needs time to
+/// allow a promotion.
 const PROMOTION_GRACE_MS: u64 = 60_000;
 
-/// The parts of a status in which problems are detected.
+/// Detects the problems of a cluster. Its fields are the parts of the status that it examines.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Detector<'a> {
+pub(crate) struct ProblemDetector<'a> {
     pub input: &'a StatusInput<'a>,
     pub nodes: &'a [NodeView],
     pub resources: &'a [ResourceView],
-    /// The newest attempt first.
+    /// The fencing attempts, the newest first.
     pub fencing: &'a [FencingView],
     pub devices: &'a [DeviceView],
     pub disks: &'a [DiskView],
 }
 
-impl Detector<'_> {
+impl ProblemDetector<'_> {
     /// All problems, the worst first.
     pub fn detect(&self) -> Vec<Problem> {
-        let mut kinds = Vec::new();
-        kinds.extend(self.rebooted_nodes());
-        kinds.extend(self.unpromoted_resources());
-        kinds.extend(self.missing_agents());
-        kinds.extend(self.failed_fencing());
-        kinds.extend(self.unusable_devices());
-        kinds.extend(self.down_links());
-        kinds.extend(self.open_alarms());
-        kinds.extend(self.failed_rollout());
-        kinds.extend(self.daemon_conditions());
-        kinds.extend(self.faulty_disks());
+        let mut problem_kinds = Vec::new();
+        problem_kinds.extend(self.rebooted_nodes());
+        problem_kinds.extend(self.unpromoted_resources());
+        problem_kinds.extend(self.missing_agents());
+        problem_kinds.extend(self.failed_fencing());
+        problem_kinds.extend(self.unusable_devices());
+        problem_kinds.extend(self.down_links());
+        problem_kinds.extend(self.open_alarms());
+        problem_kinds.extend(self.failed_rollout());
+        problem_kinds.extend(self.daemon_conditions());
+        problem_kinds.extend(self.faulty_disks());
 
         let mut problems = causes::root_causes(self);
-        problems.extend(kinds.into_iter().map(Problem::from));
+        problems.extend(problem_kinds.into_iter().map(Problem::from));
         // An alarm may be raised repeatedly, and several parts of the daemon may report the same condition.
         let mut seen_lines = BTreeSet::new();
         problems.retain(|problem| seen_lines.insert(text::line(problem)));
         problems
     }
 
-    /// A lost node is one problem, which covers its fencing, its devices and its links.
+    /// Whether the node is lost. Its failed fencing, devices and links are then not reported as separate problems.
     fn is_lost(&self, name: &str) -> bool {
         self.nodes.iter().any(|node| node.name == name && causes::is_lost(node))
     }
 
     fn rebooted_nodes(&self) -> Vec<ProblemKind> {
-        let rebooted = self.nodes.iter().filter(|node| self.input.has_rebooted(&node.name));
-        rebooted.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
+        let rebooted_nodes = self.nodes.iter().filter(|node| self.input.has_rebooted(&node.name));
+        rebooted_nodes.map(|node| ProblemKind::NodeRebooted { node: node.name.clone() }).collect()
     }
 
     fn unpromoted_resources(&self) -> Vec<ProblemKind> {
@@ -90,7 +92,7 @@ impl Detector<'_> {
         let Some(spec) = self.input.spec() else { return Vec::new() };
         let mut problems = Vec::new();
         for plan::MissingAgent { resource, node, reason } in plan::missing_agents(spec, self.input.state) {
-            // A resource that is down already has a problem of its own.
+            // A resource that is down is reported as a problem anyway, so do not report it twice.
             if !self.is_down(&resource) {
                 problems.push(ProblemKind::AgentMissing { resource, node, probe_text: reason });
             }
@@ -115,7 +117,7 @@ impl Detector<'_> {
         let mut problems = Vec::new();
         for device in self.devices {
             if let Some(first_fault) = device.failing.first()
-                && self.is_needed(device)
+                && self.is_device_needed(device)
             {
                 problems.push(ProblemKind::DeviceUnusable {
                     device: device.name.clone(),
@@ -128,7 +130,7 @@ impl Detector<'_> {
     }
 
     /// Whether the device fences any node that is not lost.
-    fn is_needed(&self, device: &DeviceView) -> bool {
+    fn is_device_needed(&self, device: &DeviceView) -> bool {
         let Some(spec) = self.input.spec() else { return false };
         spec.nodes.iter().any(|(name, node)| {
             node.fencing.iter().flatten().any(|id| id.as_str() == device.name) && !self.is_lost(name.as_str())
@@ -182,9 +184,11 @@ impl Detector<'_> {
     }
 
     fn faulty_disks(&self) -> Vec<ProblemKind> {
-        // The copies of a disk are expected to be unusable while its image is being written.
-        let faulty = self.disks.iter().filter(|disk| !disk.troubles.is_empty() && disk.filled.is_none());
-        faulty.map(|disk| ProblemKind::DiskFaulty { disk: disk.name.clone(), faults: disk.troubles.clone() }).collect()
+        // The replicas of a disk are expected to be unusable while its image is being written.
+        let faulty_disks = self.disks.iter().filter(|disk| !disk.troubles.is_empty() && disk.filled.is_none());
+        faulty_disks
+            .map(|disk| ProblemKind::DiskFaulty { disk: disk.name.clone(), faults: disk.troubles.clone() })
+            .collect()
     }
 }
 

@@ -48,7 +48,7 @@ pub fn title(kind: &ProblemKind) -> String {
     }
 }
 
-/// What an operator does about a failure that keeps a resource from running.
+/// The advice to run `hafen cleanup`, for a resource that a failure keeps from running.
 pub fn cleanup_step(resource: &ResourceId) -> String {
     format!("`hafen cleanup {resource}` after mending it")
 }
@@ -56,7 +56,7 @@ pub fn cleanup_step(resource: &ResourceId) -> String {
 /// The parts of the text of a problem.
 struct Description {
     summary: String,
-    /// Follows the summary after a colon.
+    /// Further explanation, which is printed after the summary and a colon.
     detail: Option<String>,
     /// What to do, with the command in backticks.
     next_step: Option<String>,
@@ -219,7 +219,7 @@ fn why_step(instance: &str) -> String {
     format!("`hafen why {}`", resource_of(instance))
 }
 
-/// The output of an agent may end with a full stop, but the line continues after it.
+/// Removes the full stop at the end of an agent's output, so that more text can follow on the same line.
 fn without_full_stop(text: &str) -> &str {
     text.trim_end_matches('.')
 }

@@ -1,8 +1,8 @@
-//! What holds a service up, as data, and what an operator can do about it.
+//! Classifies what blocks or delays a service, and finds what an operator can do about it.
 //!
 //! Input → output: a [`Reason`] of the planner → [`HeldUp`]; spec, state and verdicts → the [`Remedy`] of each service
-//! without a node. Pure. To find a remedy, the planner is asked what it would do without the failures, and without the
-//! drains.
+//! without a node. Pure. To find a remedy, the planner runs twice more: once with all failures cleared, and once with
+//! all drains ended.
 
 use crate::types::HeldUp;
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
@@ -10,7 +10,7 @@ use hafen_plan::{self as plan, Verdict};
 use hafen_state::{OverrideKind, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What holds up an instance for which the planner gives this reason.
+/// Classifies the planner's reason why an instance waits or is blocked.
 pub fn held_up_by(reason: &Reason) -> HeldUp {
     if let Some(dependency) = reason.prerequisite() {
         return HeldUp::Dependency(dependency.to_string());
@@ -51,16 +51,16 @@ pub fn held_up_by(reason: &Reason) -> HeldUp {
     }
 }
 
-/// What would give a service a node again.
+/// A command that would let a service without a node run again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Remedy {
-    /// `hafen cleanup`, which forgets its failures.
+    /// `hafen cleanup`, which clears the recorded failures of the service.
     Cleanup,
     /// `hafen undrain` of this node.
     Undrain(NodeId),
 }
 
-/// The remedies of the instances that have no node.
+/// For each instance without a node: the command that would let it run again, if there is one.
 pub fn remedies(spec: &Spec, state: &State, verdicts: &BTreeMap<InstanceId, Verdict>) -> BTreeMap<InstanceId, Remedy> {
     let mut unplaced = BTreeSet::new();
     for (instance, verdict) in verdicts {
@@ -85,37 +85,37 @@ pub fn remedies(spec: &Spec, state: &State, verdicts: &BTreeMap<InstanceId, Verd
 
 /// Those of the unplaced instances that have failed, and that would get a node if all failures were cleaned up.
 fn placed_after_cleanup<'a>(spec: &Spec, state: &'a State, unplaced: &BTreeSet<&InstanceId>) -> Vec<&'a InstanceId> {
-    let mut failed = Vec::new();
+    let mut failed_instances = Vec::new();
     for (key, record) in &state.history {
         if record.fail_count > 0 && unplaced.contains(&key.instance) {
-            failed.push(&key.instance);
+            failed_instances.push(&key.instance);
         }
     }
-    if failed.is_empty() {
-        return failed;
+    if failed_instances.is_empty() {
+        return failed_instances;
     }
-    let without_failures = State { history: BTreeMap::new(), ..state.clone() };
-    let placements = plan::assign(spec, &without_failures).placements;
-    failed.retain(|instance| matches!(placements.get(*instance), Some(Some(_))));
-    failed
+    let state_without_failures = State { history: BTreeMap::new(), ..state.clone() };
+    let placements = plan::assign(spec, &state_without_failures).placements;
+    failed_instances.retain(|instance| matches!(placements.get(*instance), Some(Some(_))));
+    failed_instances
 }
 
 /// The instances that would be placed on a drained node if all drains ended, each with that node.
 fn placed_on_drained_nodes(spec: &Spec, state: &State) -> BTreeMap<InstanceId, NodeId> {
     let drains = state.overrides.values().filter(|override_| override_.kind == OverrideKind::Drain);
     let drained_scopes: Vec<&OverrideScope> = drains.map(|drain| &drain.scope).collect();
-    let mut placed = BTreeMap::new();
+    let mut placements_on_drained = BTreeMap::new();
     if drained_scopes.is_empty() {
-        return placed;
+        return placements_on_drained;
     }
-    let mut without_drains = state.clone();
-    without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
-    for (instance, placement) in plan::assign(spec, &without_drains).placements {
+    let mut state_without_drains = state.clone();
+    state_without_drains.overrides.retain(|_, override_| override_.kind != OverrideKind::Drain);
+    for (instance, placement) in plan::assign(spec, &state_without_drains).placements {
         if let Some(placement) = placement
             && drained_scopes.contains(&&OverrideScope::Node(placement.node.clone()))
         {
-            placed.insert(instance, placement.node);
+            placements_on_drained.insert(instance, placement.node);
         }
     }
-    placed
+    placements_on_drained
 }

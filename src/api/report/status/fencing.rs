@@ -1,4 +1,4 @@
-//! The fencing attempts, devices and levels of a status.
+//! Builds the parts of the status that show fencing attempts, fencing devices and fencing levels.
 
 use super::StatusInput;
 use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
@@ -30,7 +30,7 @@ fn attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
         executor: attempt.executor_node.to_string(),
         reason: attempt.reason.clone(),
         started_ms: attempt.started_ms,
-        // The end is recorded in agreed time, which may lag, so it could seem to be before the start.
+        // The end is recorded by the clock in the Raft log, which may lag. Never show an end that is before the start.
         ended_ms: attempt.outcome.as_ref().map(|_| attempt.ended_ms.max(attempt.started_ms)),
         outcome,
         error,

@@ -1,4 +1,4 @@
-//! Turns the agreed state into the status that people read.
+//! Turns the replicated state of the cluster into the status that people read.
 //!
 //! Input → output: the state, the leader, the links and the planner's verdicts → a [`StatusView`]. Pure: the time is an
 //! argument.
@@ -14,7 +14,7 @@ mod rollout;
 mod summary;
 
 use super::guests;
-use super::problems::{self, Detector};
+use super::problems::{self, ProblemDetector};
 use crate::clock::agreed_now;
 use crate::types::{
     AlarmView, ApiVersion, GroupView, LinkView, OverrideView, SignatureView, StatusKind, StatusView, TargetView,
@@ -29,12 +29,12 @@ use std::collections::{BTreeMap, BTreeSet};
 /// How many alarms are shown. Older ones are in the events.
 const MAX_ALARMS_SHOWN: usize = 10;
 
-/// What the answering node knows beyond the log, which receives no entries while there is no quorum.
+/// What the local node knows that is not in the Raft log. The log receives no entries while there is no quorum.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct LocalKnowledge {
-    /// Since when the log has not been updated. None if it is current.
+    /// Since when this node has received no Raft log entries, in ms since 1970. None if its log is up to date.
     pub log_silent_since_ms: Option<u64>,
-    /// The changes of the node's own instances that it could not commit.
+    /// The phase changes of local instances that this node could not commit to the log.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
 }
 
@@ -43,13 +43,14 @@ pub struct LocalKnowledge {
 pub struct StatusInput<'a> {
     pub state: &'a State,
     pub leadership: &'a Leadership,
-    /// The node that answers.
+    /// The local node, which builds the status.
     pub node: &'a NodeId,
     pub links: &'a [LinkView],
-    /// The boot that each node has now, according to its heartbeats. The log learns of a new one later.
+    /// The current boot id of each node, according to its heartbeats. After a reboot this is newer than the boot id in
+    /// the log.
     pub boots: &'a BTreeMap<NodeId, BootId>,
     pub verdicts: &'a BTreeMap<InstanceId, VerdictView>,
-    /// Conditions that degrade the cluster and are not in the state.
+    /// Warnings of the daemon that degrade the cluster's health, such as untested fencing levels.
     pub conditions: &'a [String],
     /// The results of this node's last checks of fencing devices.
     pub device_checks: &'a BTreeMap<DeviceId, DeviceCheckResult>,
@@ -65,8 +66,8 @@ impl StatusInput<'_> {
         self.state.spec().map(|spec| &**spec)
     }
 
-    /// The time of the status. The agreed time does not advance while nothing happens, so this node's clock fills the
-    /// gap.
+    /// The current time for the status: the later of the wall clock and the time in the Raft log. The time in the log
+    /// advances only with new entries.
     pub(crate) fn now_ms(&self) -> u64 {
         self.state.now_ms.max(self.wall_ms)
     }
@@ -83,7 +84,7 @@ impl StatusInput<'_> {
     }
 }
 
-/// The present status.
+/// Builds the current status of the cluster.
 pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let state = input.state;
     let nodes = nodes::node_views(input);
@@ -91,8 +92,14 @@ pub fn status_view(input: &StatusInput<'_>) -> StatusView {
     let fencing = fencing::attempt_views(state);
     let devices = fencing::device_views(input);
     let disks = guests::disk_views(state);
-    let detector =
-        Detector { input, nodes: &nodes, resources: &resources, fencing: &fencing, devices: &devices, disks: &disks };
+    let detector = ProblemDetector {
+        input,
+        nodes: &nodes,
+        resources: &resources,
+        fencing: &fencing,
+        devices: &devices,
+        disks: &disks,
+    };
     let problems = detector.detect();
     let causes =
         problems.iter().filter(|problem| problem.kind.lost_node().is_some() || problem.kind.instance().is_some());
@@ -151,7 +158,8 @@ fn group_views(spec: &Spec) -> Vec<GroupView> {
     views
 }
 
-/// Overrides expire by agreed time. Their expiry is converted to the clock of this status.
+/// The active overrides. Their expiry is stored by the clock in the Raft log, and is converted here to the clock of
+/// `StatusView::now_ms`.
 fn override_views(input: &StatusInput<'_>) -> Vec<OverrideView> {
     let clock_offset_ms = input.now_ms().saturating_sub(agreed_now(input.state.now_ms, input.wall_ms));
     let mut views = Vec::new();

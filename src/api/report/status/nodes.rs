@@ -1,4 +1,4 @@
-//! The nodes of a status.
+//! Builds the list of nodes in the status.
 
 use super::{StatusInput, fencing};
 use crate::types::compat::override_label;
@@ -7,7 +7,7 @@ use hafen_model::NodeId;
 use hafen_state::{Membership, NodeState, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 
-/// The nodes that have joined or that the manifests list, by name.
+/// The nodes that have joined or that the manifests list, sorted by name.
 pub(super) fn node_views(input: &StatusInput<'_>) -> Vec<NodeView> {
     let mut names: BTreeSet<&NodeId> = input.state.nodes.keys().collect();
     if let Some(spec) = input.spec() {
@@ -55,8 +55,8 @@ fn may_be_active(membership: MembershipView) -> bool {
     }
 }
 
-/// When the answering node last heard a node that it does not hear now. If it never heard the node, this is the time of
-/// the last change of membership.
+/// When the local node last received a heartbeat from `node`. None if it receives them now, or if `node` is known to be
+/// down. If it never received one, this is the time of the last change of membership.
 fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
     if input.has_rebooted(&node.name) {
         return node.since_ms;
@@ -70,8 +70,8 @@ fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
     }
 }
 
-/// Whether `hafen recover` continued without a node that may still be active. The log counts the node as online until
-/// the leader has missed it for long enough.
+/// Whether `hafen recover` excluded the node while it may still run services. The log counts such a node as online
+/// until the leader has missed its heartbeats for long enough.
 fn is_left_behind(input: &StatusInput<'_>, name: &NodeId) -> bool {
     let state = input.state;
     let Some(member) = state.nodes.get(name) else { return false };
@@ -81,7 +81,7 @@ fn is_left_behind(input: &StatusInput<'_>, name: &NodeId) -> bool {
         && !state.admitted.contains_key(name)
 }
 
-/// The unusual conditions of a node.
+/// Short notes about anything unusual on a node, such as "drained" or "in maintenance".
 fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     let member = input.state.nodes.get(name);
     let mut notes = Vec::new();
@@ -97,7 +97,7 @@ fn node_notes(input: &StatusInput<'_>, name: &NodeId) -> Vec<String> {
     for override_ in input.state.overrides.values().filter(|override_| override_.scope == scope) {
         notes.push(override_note(&override_.kind));
     }
-    if let Some(note) = listing_note(input, name) {
+    if let Some(note) = manifest_mismatch_note(input, name) {
         notes.push(note.into());
     }
     if is_left_behind(input, name) {
@@ -125,7 +125,7 @@ fn override_note(kind: &OverrideKind) -> String {
 }
 
 /// A note if a node has joined but is not in the manifests, or the other way round.
-fn listing_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
+fn manifest_mismatch_note(input: &StatusInput<'_>, name: &NodeId) -> Option<&'static str> {
     let is_listed = input.spec()?.nodes.contains_key(name);
     match input.state.nodes.get(name) {
         None => Some("never joined: `hafen token` here, `hafen join` there"),

@@ -1,4 +1,4 @@
-//! The rows of a status: one for each instance on each of its nodes.
+//! Builds the resource table of the status. It has one row for each instance on each of its nodes.
 
 use super::StatusInput;
 use crate::report::problems::text::cleanup_step;
@@ -42,14 +42,14 @@ fn urgency(row: &ResourceView) -> u8 {
 /// The instances that have neither a claim nor an assignment. A resource without any instance counts as one.
 fn unplaced_instances(input: &StatusInput<'_>) -> Vec<InstanceId> {
     let state = input.state;
-    let placed: BTreeSet<&InstanceId> =
+    let placed_instances: BTreeSet<&InstanceId> =
         state.claims.keys().map(|key| &key.instance).chain(state.assignment.keys()).collect();
     let mut unplaced: Vec<InstanceId> =
-        input.verdicts.keys().filter(|instance| !placed.contains(instance)).cloned().collect();
+        input.verdicts.keys().filter(|instance| !placed_instances.contains(instance)).cloned().collect();
     if let Some(spec) = input.spec() {
-        let with_instances: BTreeSet<&ResourceId> =
-            placed.into_iter().chain(input.verdicts.keys()).map(|instance| &instance.resource).collect();
-        for name in spec.resources.keys().filter(|name| !with_instances.contains(name)) {
+        let resources_with_instances: BTreeSet<&ResourceId> =
+            placed_instances.into_iter().chain(input.verdicts.keys()).map(|instance| &instance.resource).collect();
+        for name in spec.resources.keys().filter(|name| !resources_with_instances.contains(name)) {
             unplaced.push(InstanceId::plain(name.clone()));
         }
     }
@@ -94,7 +94,8 @@ fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
         fail_count: failure_record.map_or(0, |record| record.fail_count),
         last_failure: last_failure.cloned(),
     };
-    // The answering node knows better than the log what it has done without a quorum.
+    // Without a quorum the local node cannot record its starts and stops in the log. So for its own instances, prefer
+    // what it knows locally.
     if claim.is_some()
         && key.node == *input.node
         && let Some(&uncommitted) = input.local_knowledge.uncommitted.get(key)
@@ -122,7 +123,7 @@ fn blocking_failure(claim: &Claim) -> Option<String> {
     Some(format!("{} failed: {}", failure.action, failure.text))
 }
 
-/// When the phase of an active instance was last known. None if it is known now.
+/// The time at which the phase in `row` was last known to be true. None if the phase is current.
 fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView) -> Option<u64> {
     let node = nodes.iter().find(|node| row.is_active_on(&node.name));
     let mut times_ms = Vec::from_iter(node.and_then(|node| node.last_known_ms));
@@ -131,7 +132,7 @@ fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView
         times_ms.extend(input.local_knowledge.log_silent_since_ms);
     }
     let earliest_ms = times_ms.into_iter().min()?;
-    // The log may have recorded a change of phase after that time.
+    // The phase was known at least when the log recorded it, which may be later than the last heartbeat.
     Some(earliest_ms.max(row.since_ms.unwrap_or(0)))
 }
 
@@ -143,7 +144,8 @@ fn committed_phase(claim: &Claim) -> InstancePhase {
     }
 }
 
-/// The planner's verdict, unless a reboot or a blocking failure takes precedence. Without a verdict, the claim decides.
+/// The verdict for an instance according to the log. A reboot of its node or a blocking failure takes precedence over
+/// the planner's verdict. If the planner has none, it is derived from the phase of the claim.
 fn committed_verdict(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
     if input.has_rebooted(key.node.as_str()) {
         return VerdictView::new(Verdict::Act, format!("{} has booted anew", key.node));

@@ -1,4 +1,4 @@
-//! The trial of the target, and the revisions that were rolled back, for a status.
+//! Builds the part of the status that shows the trial of the target and the commits that were rolled back.
 
 use crate::types::{HeldView, RolloutView, TrialView, compat};
 use hafen_state::State;

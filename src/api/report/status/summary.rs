@@ -29,13 +29,17 @@ pub(super) fn overall_health(
 pub(super) fn summary_line(status: &StatusView) -> String {
     let mut line = match status.health {
         Health::Healthy => {
-            let online = status.nodes.iter().filter(|node| node.membership == MembershipView::Online).count();
-            let running = status.resources.iter().filter(|row| row.is_running()).count();
-            format!("healthy: {} online, {} running", pluralize(online, "node"), pluralize(running, "resource"))
+            let online_count = status.nodes.iter().filter(|node| node.membership == MembershipView::Online).count();
+            let running_count = status.resources.iter().filter(|row| row.is_running()).count();
+            format!(
+                "healthy: {} online, {} running",
+                pluralize(online_count, "node"),
+                pluralize(running_count, "resource")
+            )
         }
         Health::Converging => {
-            let unsettled = status.resources.iter().filter(|row| !row.is_settled()).count();
-            format!("converging: {} on the way", pluralize(unsettled, "resource"))
+            let unsettled_count = status.resources.iter().filter(|row| !row.is_settled()).count();
+            format!("converging: {} on the way", pluralize(unsettled_count, "resource"))
         }
         Health::Unconfigured => "no manifests yet: push them to this node's repository".to_owned(),
         Health::Degraded => match status.problems.as_slice() {
@@ -53,15 +57,15 @@ pub(super) fn summary_line(status: &StatusView) -> String {
 
 /// Names the nodes whose silence may explain the loss of the quorum.
 fn no_quorum_reason(nodes: &[NodeView]) -> String {
-    let silent: Vec<&str> =
+    let silent_nodes: Vec<&str> =
         nodes.iter().filter(|node| is_lost(node) && is_silent(node)).map(|node| node.name.as_str()).collect();
-    let verb = match silent.len() {
+    let verb = match silent_nodes.len() {
         0 => return "no leader is known, nothing can be decided".to_owned(),
         1 => "is",
         _ => "are",
     };
     let next_step = "switch on what is off, then `systemctl start hafen` there";
-    format!("{} {verb} not heard, nothing can be decided. Next: {next_step}", join_names(&silent))
+    format!("{} {verb} not heard, nothing can be decided. Next: {next_step}", join_names(&silent_nodes))
 }
 
 fn pluralize(count: usize, noun: &str) -> String {

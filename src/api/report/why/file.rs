@@ -6,7 +6,7 @@ use hafen_model::text::suggest;
 use hafen_model::{FileSetId, FileStatus, Kind, NodeId, Spec};
 use hafen_state::{Membership, State, UnsettledFiles};
 
-/// The file sets of the target that contain a path.
+/// Explains a rendered file: which file sets contain `path`, and its status on each node.
 ///
 /// # Errors
 ///
@@ -31,7 +31,7 @@ pub fn why_file(state: &State, path: &str) -> Result<FileWhyView, ApiError> {
     if owners.is_empty() {
         let known_paths = spec.files.sets.values().flat_map(|file_set| file_set.files()).map(|(path, _)| path.as_str());
         return Err(match suggest::closest_match(path, known_paths) {
-            Some(nearest) => not_found.hint(format!("did you mean {nearest}?")),
+            Some(closest_path) => not_found.hint(format!("did you mean {closest_path}?")),
             None => not_found,
         });
     }

@@ -11,8 +11,9 @@ use std::cmp::Reverse;
 
 /// All reasons for the placement of a resource, group or clone.
 ///
-/// With `not_on_node`, only the reasons for that node and for the chosen one, and the changes that would move the
-/// resource to that node. The search for these changes computes plans while `has_time` returns true.
+/// With `not_on_node`, the answer explains why the resource is not on that node. It compares only that node with the
+/// chosen one, and lists changes that would move the resource there. The search for such changes continues while
+/// `has_time` returns true.
 ///
 /// # Errors
 ///
@@ -54,9 +55,9 @@ pub fn why_view(
     let contributions = node_contributions(&explanation, not_on_node);
     for instance in &explanation.instances {
         let id = &instance.instance;
-        let mut promotion = Vec::new();
+        let mut promotion_scores = Vec::new();
         for candidate in explanation.promotion.iter().filter(|candidate| candidate.instance == *id) {
-            promotion.extend(contribution_rows(&candidate.node, &candidate.contributions));
+            promotion_scores.extend(contribution_rows(&candidate.node, &candidate.contributions));
         }
         view.instances.push(WhyInstance {
             instance: id.to_string(),
@@ -66,7 +67,7 @@ pub fn why_view(
             verdict: verdicts.get(id).cloned().unwrap_or_else(|| verdict_view(id, &instance.verdict)),
             story: Vec::new(),
             contributions: contributions.clone(),
-            promotion,
+            promotion: promotion_scores,
         });
     }
     Ok(view)
@@ -76,7 +77,7 @@ fn unknown_resource_error(spec: &Spec, resource: &ResourceId) -> ApiError {
     let error = ApiError::new(ErrorCode::NoSuchObject, format!("no resource `{resource}`"));
     let known_names = spec.resources.keys().chain(spec.groups.keys()).chain(spec.clones.keys());
     match suggest::closest_match(resource.as_str(), known_names.map(ResourceId::as_str)) {
-        Some(nearest) => error.hint(format!("did you mean `{nearest}`?")),
+        Some(closest_name) => error.hint(format!("did you mean `{closest_name}`?")),
         None => error,
     }
 }
@@ -88,8 +89,8 @@ fn change_view(change: SuggestedChange) -> OtherwiseChange {
 /// The scores of the nodes, the best node first. With `not_on_node`, only that node and the chosen one are compared.
 fn node_contributions(explanation: &Explanation, not_on_node: Option<&NodeId>) -> Vec<Contribution> {
     let mut nodes: Vec<_> = explanation.nodes.iter().collect();
-    if let Some(requested) = not_on_node {
-        nodes.retain(|(name, node)| *name == requested || node.chosen);
+    if let Some(requested_node) = not_on_node {
+        nodes.retain(|(name, node)| *name == requested_node || node.chosen);
     }
     nodes.sort_by_key(|(name, node)| (Reverse(node.score), *name));
     let mut rows = Vec::new();
@@ -103,7 +104,7 @@ fn node_contributions(explanation: &Explanation, not_on_node: Option<&NodeId>) -
     rows
 }
 
-/// One row for each contribution, followed by indented rows for its causes.
+/// One output row for each part of a node's score, followed by indented rows that explain the part.
 fn contribution_rows(node: &NodeId, contributions: &[ScoreContribution]) -> Vec<Contribution> {
     let mut rows = Vec::new();
     for contribution in contributions {

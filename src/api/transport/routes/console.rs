@@ -1,4 +1,4 @@
-//! The handlers for the data and the actions of the console, as JSON for other programs.
+//! The routes that offer the web console's data and actions as JSON, for other programs.
 
 use crate::transport::backend::{
     AuthBackend, ClusterBackend, DeployBackend, GuestBackend, GuestConsoleKind, InspectBackend, StatusBackend,
@@ -18,14 +18,14 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How long one request may simulate losses. The client waits for 10 s.
+/// How long one request may spend on simulating failures. It must be well below the client's time-out of 10 s.
 const LOSSES_TIME_BUDGET: Duration = Duration::from_secs(3);
-/// For how many lines one answer names the commits.
+/// The maximum number of lines for which one response includes `git blame` information.
 const MAX_BLAMED_LINES: usize = 100;
 
 type JsonResult<T> = Result<Json<T>, ApiError>;
 
-/// The index of a log entry, or the number of a line, depending on the route.
+/// The query parameter `at`. It is a log index for `/v1/overview`, and a line number for `/v1/text`.
 #[derive(Deserialize)]
 pub struct PositionQuery {
     at: Option<u64>,
@@ -35,10 +35,10 @@ pub async fn overview<B: StatusBackend>(
     State(backend): State<Arc<B>>,
     Query(PositionQuery { at }): Query<PositionQuery>,
 ) -> JsonResult<OverviewView> {
-    let current = cache::present(&backend).await?.overview.clone();
+    let current_overview = cache::present(&backend).await?.overview.clone();
     match at {
-        Some(index) => backend.events().history().overview_at(index, current.map).map(Json),
-        None => Ok(Json(current)),
+        Some(index) => backend.events().history().overview_at(index, current_overview.map).map(Json),
+        None => Ok(Json(current_overview)),
     }
 }
 
@@ -58,7 +58,7 @@ pub async fn losses<B: ClusterBackend>(State(backend): State<Arc<B>>) -> JsonRes
     cache::losses(&backend, None, LOSSES_TIME_BUDGET).await.map(Json)
 }
 
-/// A file of the target, with the commits behind its lines from line `at` on.
+/// Returns a file of the target, and the commits that last changed its lines, starting at line `at`.
 pub async fn file_text<B: DeployBackend + InspectBackend>(
     State(backend): State<Arc<B>>,
     Path(path): Path<String>,

@@ -37,7 +37,8 @@ use serde::Deserialize;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The largest request, which is a tree of manifests. As JSON they are a little longer.
+/// The maximum size of a request body. The largest requests contain all manifests, plus 25 % overhead for the JSON
+/// encoding.
 const BODY_LIMIT: usize = (MAX_TOTAL_BYTES + MAX_TOTAL_BYTES / 4) as usize;
 /// The largest request from a caller without a token. A join request has about 2 KiB. Webhooks have their own limit.
 const ANONYMOUS_BODY_LIMIT: usize = 64 * 1024;
@@ -47,10 +48,11 @@ const MAX_EVENTS: usize = 10_000;
 const DEFAULT_EVENT_COUNT: usize = 100;
 /// The number of commits in a history if the request sets no limit.
 const DEFAULT_HISTORY_COUNT: usize = 20;
-/// How often an endless answer checks that its token is still valid.
+/// How often a streaming response checks that the caller's token is still valid.
 const TOKEN_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// All routes, for one listener.
+/// Builds the API's router for the local socket or for the network port. `listener` decides how callers are
+/// authenticated.
 pub fn router<B: Backend>(backend: Arc<B>, listener: ApiListener) -> Router {
     let mut router = Router::new();
     for (route, _, path, access) in Route::TABLE {
@@ -139,8 +141,8 @@ async fn check_access<B: AuthBackend>(
     if let Some(token) = token
         && response.extensions().get::<EndlessResponse>().is_some()
     {
-        let expiry = wait_until_invalid(guard.backend, token);
-        return response.map(|body| Body::from_stream(body.into_data_stream().take_until(expiry)));
+        let token_expired = wait_until_invalid(guard.backend, token);
+        return response.map(|body| Body::from_stream(body.into_data_stream().take_until(token_expired)));
     }
     response
 }
@@ -157,7 +159,7 @@ fn bearer_token(headers: &HeaderMap) -> Option<String> {
 }
 
 /// The present status, as this node knows it.
-pub fn status_of<B: StatusBackend>(backend: &B) -> StatusView {
+pub fn current_status_view<B: StatusBackend>(backend: &B) -> StatusView {
     let state = backend.state();
     let leadership = backend.leadership();
     let signature = state.target.as_ref().and_then(|target| backend.signature(&target.revision));
@@ -178,7 +180,7 @@ pub fn status_of<B: StatusBackend>(backend: &B) -> StatusView {
 }
 
 async fn status<B: StatusBackend>(State(backend): State<Arc<B>>) -> Json<StatusView> {
-    Json(status_of(&*backend))
+    Json(current_status_view(&*backend))
 }
 
 #[derive(Deserialize)]
@@ -213,7 +215,7 @@ async fn follow_events<B: ClusterBackend>(State(backend): State<Arc<B>>, Query(q
             .collect();
         Some((Ok::<_, std::convert::Infallible>(Bytes::from(lines)), (backend, last_index)))
     });
-    // This answer may be silent for hours, so mark it as endless: the idle time-out must not close it.
+    // This stream may send nothing for hours. `EndlessResponse` keeps the listener's time-out from closing it.
     (Extension(EndlessResponse), [(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(stream))
         .into_response()
 }
@@ -267,7 +269,7 @@ async fn plan<B: DeployBackend>(
     Json(request): Json<CheckRequest>,
 ) -> Result<Json<CheckView>, ApiError> {
     let mut check = backend.check(request).await?;
-    // Changed fields and lines reveal as much as `diff` does, which is only for operators.
+    // Hide changed fields and file contents from viewers. They reveal as much as `/v1/diff`, which needs an operator.
     if caller.access < Access::Operator
         && let Some(plan) = &mut check.plan
     {
@@ -307,7 +309,7 @@ async fn run_operation<B: OperateBackend>(
     execute_operation(&*backend, request, &caller).await.map(Json)
 }
 
-/// Commits an operation, or predicts it.
+/// Commits an operation to the log. For a dry run, it only predicts the effects.
 pub async fn execute_operation(
     backend: &impl OperateBackend,
     mut request: OperateRequest,
@@ -390,10 +392,10 @@ async fn output<B: InspectBackend>(
     Path(instance): Path<String>,
     Query(query): Query<OutputQuery>,
 ) -> Result<Json<OutputView>, ApiError> {
-    let parsed: InstanceId = instance.parse().map_err(|_| {
+    let instance_id: InstanceId = instance.parse().map_err(|_| {
         ApiError::new(ErrorCode::Usage, format!("`{instance}` is not a resource or a copy like `web:0`"))
     })?;
-    backend.output(parsed, query.node).await.map(Json)
+    backend.output(instance_id, query.node).await.map(Json)
 }
 
 async fn shim<B: LocalBackend>(
@@ -410,7 +412,8 @@ async fn shutdown<B: LocalBackend>(
     backend.shutdown(request.what).await.map(Json)
 }
 
-/// Handles a webhook. Every message only means "fetch the source". Without a secret its body is not even read.
+/// Handles a webhook. Every message only means "fetch the source". If no webhook secret is configured, the body is not
+/// even read.
 async fn receive_webhook<B: WebhookBackend>(State(backend): State<Arc<B>>, request: Request) -> Response {
     let outcome = verify_webhook(&*backend, request).await;
     backend.webhooks().record_outcome(outcome, Instant::now(), backend.wall_ms());
@@ -438,8 +441,8 @@ async fn verify_webhook<B: WebhookBackend>(backend: &B, request: Request) -> Res
     let Some(secret) = secret else { return Ok(()) };
     let _permit = backend.webhooks().body_permits.try_acquire().map_err(|_| WebhookRefusal::TooMany)?;
     let (head, body) = request.into_parts();
-    let read_body = axum::body::to_bytes(body, webhook::BODY_LIMIT);
-    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, read_body).await.map_err(|_| WebhookRefusal::TooSlow)?;
+    let body_future = axum::body::to_bytes(body, webhook::BODY_LIMIT);
+    let body = tokio::time::timeout(webhook::BODY_TIMEOUT, body_future).await.map_err(|_| WebhookRefusal::TooSlow)?;
     webhook::verify(&secret, &head.headers, &body.map_err(|_| WebhookRefusal::TooLarge)?).map(|_| ())
 }
 

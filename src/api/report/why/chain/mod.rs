@@ -3,16 +3,17 @@
 //! Input → output: the events that this node has seen, the position of one event, and the present manifests → that
 //! event, its cause, the cause of that, and so on, each with the document that explains it. Pure.
 //!
-//! Invariants: every link is older than the one before it, so a chain ends. A chain has at most [`MAX_LINKS`]. The log
-//! records every decision, but not always its cause. If a link is only the latest event that could be the cause, it is
-//! marked `likely`.
+//! Invariants: each cause is older than the event that it explains, so a chain always ends. A chain has at most
+//! [`MAX_LINKS`] events. The log records every decision, but not always its cause. In that case the latest event that
+//! could be the cause is taken, and marked `likely`.
 
 use crate::types::{ChainLink, EventView, RuleView};
 use hafen_model::compat;
 use hafen_model::{Kind, NodeId, Reason, ResourceId, Spec};
 use hafen_state::{Event, EventKind};
 
-/// The longest chain. From a start back to a lost node there are five links; nobody reads a much longer chain.
+/// The maximum number of events in a chain of causes. Tracing a start back to a lost node takes five, and nobody reads
+/// a much longer chain.
 const MAX_LINKS: usize = 12;
 
 /// The earlier event that caused an event.
@@ -36,9 +37,9 @@ impl Cause {
 /// The event at `position` and its causes, the nearest cause first. Empty if there is no such event.
 pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Vec<ChainLink> {
     let mut links: Vec<ChainLink> = Vec::new();
-    let mut next = Some(Cause::recorded(position));
+    let mut next_cause = Some(Cause::recorded(position));
     while links.len() < MAX_LINKS
-        && let Some(cause) = next
+        && let Some(cause) = next_cause
         && let Some(event) = events.get(cause.position)
     {
         let mut rule = spec.and_then(|spec| explaining_rule(spec, event));
@@ -52,7 +53,7 @@ pub fn cause_chain(events: &[Event], position: usize, spec: Option<&Spec>) -> Ve
             rule,
             revision: target_revision(event),
         });
-        next = find_cause(&EarlierEvents { events: &events[..cause.position], event });
+        next_cause = find_cause(&EarlierEvents { events: &events[..cause.position], event });
     }
     links
 }
@@ -83,12 +84,12 @@ struct EarlierEvents<'a> {
 }
 
 impl EarlierEvents<'_> {
-    /// The last event that matches, as a cause that the log names.
+    /// The latest earlier event that matches `predicate`, marked as a certain cause.
     fn recorded_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
         self.events.iter().rposition(predicate).map(Cause::recorded)
     }
 
-    /// The last event that matches, as a guess.
+    /// The latest earlier event that matches `predicate`, marked as only a likely cause.
     fn likely_cause(&self, predicate: impl Fn(&Event) -> bool) -> Option<Cause> {
         self.events.iter().rposition(predicate).map(Cause::likely)
     }
@@ -145,7 +146,7 @@ impl EarlierEvents<'_> {
     }
 }
 
-/// None if the event has no cause in the log.
+/// Finds the earlier event that directly caused an event. None if the log contains no cause.
 fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
     let event = earlier.event;
     let node = event.node.as_ref();
@@ -207,7 +208,7 @@ fn find_cause(earlier: &EarlierEvents<'_>) -> Option<Cause> {
     }
 }
 
-/// The event to which a planner's reason refers.
+/// Finds the earlier event behind the reason that the planner recorded for an assignment, such as the loss of a node.
 fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<Cause> {
     match reason {
         Reason::NodeLost { node }
@@ -259,7 +260,7 @@ fn cause_of_reason(earlier: &EarlierEvents<'_>, reason: &Reason) -> Option<Cause
     }
 }
 
-/// The part of the manifests that governs an event.
+/// The manifest that explains an event, such as the Resource for a start, or the Node for a fencing.
 fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
     match event.kind {
         EventKind::Assigned
@@ -300,7 +301,7 @@ fn explaining_rule(spec: &Spec, event: &Event) -> Option<RuleView> {
     }
 }
 
-/// None if the manifests have no such document.
+/// A reference to a manifest, with a description and its position. None if the manifests have no such document.
 fn rule_view(spec: &Spec, kind: Kind, name: &str, description: String) -> Option<RuleView> {
     Some(RuleView { what: description, at: spec.origin(kind, name)?.to_string() })
 }
