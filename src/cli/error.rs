@@ -14,12 +14,12 @@ use std::process::ExitCode;
 #[repr(u8)]
 pub enum Exit {
     Ok = 0,
-    /// The command worked and its answer is no: findings, differences, a degraded cluster, not as desired. Or it failed
-    /// for a reason that it printed.
+    /// The result is negative: for example, there are findings or differences, or the cluster is degraded. Also used if
+    /// an operation failed and the command printed the reason.
     No = 1,
-    /// The command could not find out the answer.
+    /// The result is unknown, for example because an input cannot be read.
     CouldNotTell = 2,
-    /// `EX_USAGE` in sysexits.
+    /// The command-line arguments are wrong (`EX_USAGE` in sysexits.h).
     Usage = 64,
     /// `EX_UNAVAILABLE`: the daemon cannot be reached.
     Unreachable = 69,
@@ -27,9 +27,11 @@ pub enum Exit {
     Bug = 70,
     NoSuchObject = 105,
     NoQuorum = 106,
+    /// The cluster refused the push or the operation as unsafe.
     Unsafe = 107,
+    /// A resource has no node on which it can run.
     NotPlaced = 113,
-    /// The same code as `timeout(1)`.
+    /// The command gave up waiting. `timeout(1)` uses the same exit code.
     TimedOut = 124,
     /// SIGTERM ended the daemon, and no operator asked for a stop. Shells use the same code: 128 + 15.
     Terminated = 143,
@@ -82,7 +84,7 @@ pub enum CliErrorKind {
     Unsafe,
     NotPlaced,
     TimedOut,
-    /// The reader of our output closed it. This is no failure of ours, so nothing is printed.
+    /// The process that reads stdout closed the pipe. The command did not fail, so nothing is printed.
     BrokenPipe,
 }
 
@@ -100,7 +102,7 @@ impl CliError {
     pub fn write_failed(path: &Path, error: std::io::Error) -> Self {
         Self::could_not_tell(format!("failed to write `{}`: {error}", path.display()))
     }
-    /// `consequence` says what is impossible without valid manifests.
+    /// The error for invalid manifests. `consequence` completes the sentence "the manifests are not valid, so …".
     pub fn invalid_manifests(consequence: &str) -> Self {
         Self::could_not_tell(format!("the manifests are not valid, so {consequence}")).hint(EXPLAIN_HINT)
     }

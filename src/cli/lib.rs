@@ -4,7 +4,7 @@
 //! command is an `Args` type, whose doc comment is its help, and a function. This module only puts them together.
 //!
 //! Invariants: wrong usage exits 64, never 1 or 2; a panic exits 70; a closed output pipe is no error. Deliberately
-//! absent: decisions. The modules below make them, most of all `api`.
+//! absent: decisions about the cluster. The crates that this one calls make them, mainly `api`.
 
 mod author;
 mod cluster;
@@ -132,7 +132,7 @@ impl CliContext {
         Ok(Client::new(&self.data_dir)?)
     }
 
-    /// A client for this socket if one is given, or else for the socket in the data directory.
+    /// A client for `socket`, or for the socket in the data directory if `socket` is `None`.
     fn client_at(&self, socket: Option<PathBuf>) -> Result<Client, CliError> {
         match socket {
             Some(socket) => Ok(Client::at(socket)?),
@@ -146,8 +146,8 @@ pub fn main() -> ExitCode {
     main_with_commit(None)
 }
 
-/// Like [`main`]; `--version` also names this commit. The program passes it in, so that a new commit does not make
-/// cargo build this crate again.
+/// Like [`main`], but `--version` also prints `commit`, the git commit of this build. The binary passes it in, so that
+/// a new commit does not make cargo rebuild this crate.
 pub fn main_with_commit(commit: Option<&str>) -> ExitCode {
     if let Some(exit) = help::completion::complete_if_requested(build_command) {
         return exit.into();
@@ -164,7 +164,7 @@ fn parse_and_run(commit: Option<&str>) -> Exit {
     }
 }
 
-/// The command line as people see it.
+/// Builds the clap command, with the subcommands grouped in the help.
 fn build_command() -> clap::Command {
     help::groups::with_grouped_help(Cli::command())
 }
@@ -187,7 +187,7 @@ fn report_clap_error(error: &clap::Error) -> Exit {
     if error.use_stderr() {
         return Exit::Usage;
     }
-    // clap also returns `--help` and `--version` as errors. Only they write to stdout.
+    // clap also returns `--help` and `--version` as errors. They are the only ones that write to stdout.
     match print_result {
         Ok(()) => Exit::Ok,
         Err(error) => CliError::from(error).report(),
@@ -203,7 +203,7 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
     }
     let context = CliContext { data_dir: cli.data_dir };
     match &cli.command {
-        CliCommand::Validate(args) => Ok(author::validate::run_with_catalogue(args, installed_agents)),
+        CliCommand::Validate(args) => Ok(author::validate::run_with_catalogue(args, read_agent_catalogue)),
         CliCommand::Fmt(args) => author::fmt::run(args),
         CliCommand::Render(args) => author::render::run(args),
         CliCommand::Schema(args) => Ok(author::schema::run(args)),
@@ -255,9 +255,9 @@ fn dispatch(cli: Cli) -> Result<Exit, CliError> {
     }
 }
 
-/// The metadata of the named agents. Agents that are installed here describe themselves; for the others hafen has
-/// built-in metadata.
-fn installed_agents(names: &std::collections::BTreeSet<String>) -> hafen_model::AgentCatalogue {
+/// The metadata of the named agents. Installed agents are asked for their metadata. For other agents, hafen's built-in
+/// metadata is used.
+fn read_agent_catalogue(names: &std::collections::BTreeSet<String>) -> hafen_model::AgentCatalogue {
     let config = hafen_agent::RunnerConfig::new(PathBuf::new(), PathBuf::new(), hafen_model::NodeId::default());
     let read_catalogue = async { Ok(hafen_agent::read_catalogue(names, &config.ocf_root, &config.fence_dirs).await) };
     hafen_manifest::agent_snapshot::complete(block_on(read_catalogue).unwrap_or_default(), names)

@@ -1,6 +1,6 @@
 //! `hafen sim`: simulated clusters, for developers of hafen and for people who want to see what it promises.
 //!
-//! The help does not list this command. It was released, so it stays in this program.
+//! `hafen --help` hides this command. It remains only because earlier releases have it.
 
 use super::error::{CliError, Exit};
 use hafen_sim::command::{self, CommandError, SimOutcome};

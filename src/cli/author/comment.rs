@@ -1,11 +1,11 @@
 //! `hafen comment`: writes the plan as one comment on a merge request, and updates it with every run of CI.
 //!
-//! Input → output: a text (the output of `hafen plan -o md`) and the merge request, given by options or by the
-//! variables of the CI job → the comment on GitHub, GitLab or Gitea. Exit codes: 0 the comment has this text; 1 the
+//! Input → output: Markdown (the output of `hafen plan -o md`) and the merge request, given by options or by the
+//! variables of the CI job → the comment on GitHub, GitLab or Gitea. Exit codes: 0 the comment is up to date; 1 the
 //! forge refused it; 2 the outcome is unknown; 64 wrong usage.
 //!
 //! Invariants: the token comes from a file or the environment, never from an argument, because other processes can read
-//! arguments; a second run changes the comment of the first.
+//! arguments; a repeated run updates the existing comment instead of adding one.
 
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -18,14 +18,15 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// The most bytes to read, in case the input never ends. Forges accept less than this, so a long comment is cut anyway.
+/// The size limit for reading the comment text, in case the input never ends. Forges (GitHub, GitLab, Gitea) accept
+/// less than this, so a long comment is cut anyway.
 const MAX_TEXT_BYTES: u64 = 4 * 1024 * 1024;
 const MAX_TOKEN_BYTES: u64 = 4096;
-/// Retries when the forge is busy. They are few and short, so that the CI job does not hang.
+/// How often to try to post the comment while the forge is busy. The number is small, so that the CI job does not hang.
 const MAX_ATTEMPTS: u32 = 3;
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// The first environment variable to look for the token in.
+/// The environment variable with the forge's access token. It takes precedence over `GITHUB_TOKEN` and the like.
 const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
 
 /// Write a plan as a comment on a merge request, or update the comment of the last run
@@ -40,10 +41,10 @@ const TOKEN_VARIABLE: &str = "HAFEN_FORGE_TOKEN";
   hafen comment --provider gitea --url https://git.example.com --project ops/cluster --merge-request 12 \\
       --token-file /run/secrets/forge --file plan.md")]
 pub struct CommentArgs {
-    /// The type of the forge
+    /// The forge (code hosting service) that has the merge request
     #[arg(long, value_enum, value_name = "NAME")]
     provider: Option<ProviderName>,
-    /// The address of the forge, as in a browser
+    /// The base URL of the forge, such as https://git.example.com
     #[arg(long)]
     url: Option<String>,
     /// The repository: OWNER/REPOSITORY; for GitLab a path or a number
@@ -58,7 +59,7 @@ pub struct CommentArgs {
     /// A name for this comment, to keep the comments of several clusters on one merge request apart
     #[arg(long, default_value = "hafen", value_name = "NAME")]
     context: String,
-    /// A file with the token
+    /// A file with the access token for the forge
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
     /// A PEM file with CAs to trust in addition to those of the machine
@@ -104,7 +105,7 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
     let forge = forge.map_err(|error| CliError::usage(error.to_string()))?;
     let result = post_comment(&forge, request_ref.merge_request, &args.context, &text)
         .await
-        .map_err(|error| forge_failure(&request_ref, &error))?;
+        .map_err(|error| to_cli_error(&request_ref, &error))?;
     let outcome = match result {
         ForgeCommentResult::Created => CommentOutcome::Created,
         ForgeCommentResult::Updated => CommentOutcome::Updated,
@@ -112,7 +113,7 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
     };
 
     let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
-    let view = CommentView {
+    let comment_view = CommentView {
         api_version: Default::default(),
         kind: Default::default(),
         provider,
@@ -121,7 +122,7 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
         outcome,
     };
     match args.format.output {
-        OutputFormat::Json => term::print_json(&view)?,
+        OutputFormat::Json => term::print_json(&comment_view)?,
         OutputFormat::Text => {
             let outcome_text = match outcome {
                 CommentOutcome::Created => "written",
@@ -130,8 +131,8 @@ pub async fn run(args: &CommentArgs, _context: &CliContext) -> Result<Exit, CliE
             };
             term::print(&format!(
                 "the comment on {} {merge_request} of {} is {outcome_text}\n",
-                merge_request_term(provider),
-                view.project
+                merge_request_noun(provider),
+                comment_view.project
             ))?;
         }
     }
@@ -142,17 +143,17 @@ fn non_empty_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Writes the comment, and retries after temporary errors. A retry writes no second comment: it finds the first one if
-/// an earlier try succeeded after all.
+/// Posts the comment, and retries after temporary errors. A retry never posts a duplicate: if an earlier attempt
+/// succeeded unnoticed, the retry finds that comment and updates it.
 async fn post_comment(
     forge: &ForgeClient,
-    number: u64,
+    merge_request_number: u64,
     context: &str,
     text: &str,
 ) -> Result<ForgeCommentResult, ForgeError> {
     let mut attempts = 1;
     loop {
-        let error = match forge.upsert_comment(number, context, text).await {
+        let error = match forge.upsert_comment(merge_request_number, context, text).await {
             Ok(result) => return Ok(result),
             Err(error) => error,
         };
@@ -166,7 +167,7 @@ async fn post_comment(
     }
 }
 
-fn forge_failure(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
+fn to_cli_error(request_ref: &MergeRequestRef, error: &ForgeError) -> CliError {
     let kind = if error.is_transient() { CliErrorKind::CouldNotTell } else { CliErrorKind::Failed };
     let hint = match error {
         ForgeError::Unauthorized { .. } | ForgeError::Forbidden { .. } => match request_ref.provider {
@@ -198,11 +199,11 @@ fn not_written_message(request_ref: &MergeRequestRef, error: &ForgeError) -> Str
     let MergeRequestRef { provider, project, merge_request, .. } = request_ref;
     format!(
         "the comment on {} {merge_request} of {project} was not written: {provider}: {error}",
-        merge_request_term(*provider)
+        merge_request_noun(*provider)
     )
 }
 
-fn merge_request_term(provider: Provider) -> &'static str {
+fn merge_request_noun(provider: Provider) -> &'static str {
     match provider {
         Provider::GitHub | Provider::Gitea => "pull request",
         Provider::GitLab => "merge request",
@@ -216,28 +217,29 @@ fn resolve_merge_request(
 ) -> Result<MergeRequestRef, CliError> {
     let ci_provider = detect_ci_provider(env);
     let Some(provider) = args.provider.map(Provider::from).or(ci_provider) else {
-        return Err(missing_option("the forge", "--provider github|gitlab|gitea"));
+        return Err(missing_option_error("the forge", "--provider github|gitlab|gitea"));
     };
-    // If the job runs on another forge, its variables describe that forge, so ignore them.
+    // The variables of the CI job describe the forge that runs the job. Ignore them if `--provider` names a different
+    // forge.
     let is_job_of_provider = ci_provider == Some(provider);
     let job = if is_job_of_provider { CiJob::from_env(provider, env) } else { CiJob::default() };
     let Some(url) = args.url.clone().or(job.url).or(provider.default_url().map(str::to_owned)) else {
-        return Err(missing_option("the forge's address", "--url https://git.example.com"));
+        return Err(missing_option_error("the forge's address", "--url https://git.example.com"));
     };
     let Some(project) = args.project.clone().or(job.project) else {
-        return Err(missing_option("the project", "--project OWNER/REPOSITORY"));
+        return Err(missing_option_error("the project", "--project OWNER/REPOSITORY"));
     };
     let Some(merge_request) = args.merge_request.or(job.merge_request) else {
         if is_job_of_provider {
             return Err(CliError::usage("this job does not run for a merge request")
                 .hint("let it run for those alone, or say `--merge-request NUMBER`"));
         }
-        return Err(missing_option("the merge request", "--merge-request NUMBER"));
+        return Err(missing_option_error("the merge request", "--merge-request NUMBER"));
     };
     Ok(MergeRequestRef { provider, url, project, merge_request })
 }
 
-fn missing_option(subject: &str, option: &str) -> CliError {
+fn missing_option_error(subject: &str, option: &str) -> CliError {
     let message = format!("{subject} is not known here: this is no job of GitHub Actions, GitLab CI or Gitea Actions");
     CliError::usage(message).hint(format!("say `{option}`"))
 }
@@ -252,7 +254,8 @@ struct CiJob {
 
 impl CiJob {
     fn from_env(provider: Provider, env: &dyn Fn(&str) -> Option<String>) -> Self {
-        // The job of a merge request from a fork runs in the fork, but the number belongs to the target project.
+        // For a merge request from a fork, the CI job runs in the fork. The merge request number belongs to the
+        // upstream project, so use that project.
         let target_project = env("CI_MERGE_REQUEST_PROJECT_ID");
         match provider {
             Provider::GitHub | Provider::Gitea => Self {
@@ -269,7 +272,7 @@ impl CiJob {
     }
 }
 
-/// The number in a ref such as `refs/pull/12/merge`.
+/// The pull request number in a git ref such as `refs/pull/12/merge`.
 fn pull_request_number(ref_name: &str) -> Option<u64> {
     ref_name.strip_prefix("refs/pull/")?.split('/').next()?.parse().ok()
 }
@@ -310,17 +313,18 @@ fn read_token(
         .hint(format!("set {TOKEN_VARIABLE} or {provider_variable}, or say `--token-file FILE`")))
 }
 
-/// `source` names the file or the variable for an error message, which must never contain the token.
+/// Parses an access token. `source` is the name of the file or environment variable that held it. Error messages show
+/// `source`, never the token.
 fn parse_token(text: &str, source: &str) -> Result<ForgeToken, CliError> {
     ForgeToken::new(text).map_err(|error| CliError::usage(format!("{source}: {error}")))
 }
 
 fn read_token_file(path: &Path) -> Result<String, CliError> {
-    let file = File::open(path).map_err(|error| unreadable_token(path, error))?;
-    io::read_to_string(file.take(MAX_TOKEN_BYTES)).map_err(|error| unreadable_token(path, error.kind()))
+    let file = File::open(path).map_err(|error| unreadable_token_error(path, error))?;
+    io::read_to_string(file.take(MAX_TOKEN_BYTES)).map_err(|error| unreadable_token_error(path, error.kind()))
 }
 
-fn unreadable_token(path: &Path, reason: impl std::fmt::Display) -> CliError {
+fn unreadable_token_error(path: &Path, reason: impl std::fmt::Display) -> CliError {
     CliError::usage(format!("the token in `{}` cannot be read: {reason}", path.display()))
 }
 

@@ -20,7 +20,7 @@ use std::io::{self, Read, Write};
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-/// The largest standard input: the same limit as for a file.
+/// The maximum size of standard input. The same limit applies to a manifest file.
 const MAX_INPUT_BYTES: u64 = hafen_model::git::files::MAX_FILE_BYTES;
 
 /// Write manifests in their canonical form
@@ -38,7 +38,7 @@ A symbolic link that is named is followed; below a folder links are passed over,
   hafen fmt - < web.yaml"
 )]
 pub struct FmtArgs {
-    /// A folder of manifests, or one file; `-` reads standard input and writes standard output
+    /// A directory of manifests, or one file; `-` reads standard input and writes standard output
     #[arg(default_value = ".")]
     path: PathBuf,
     /// Write nothing: print the names of files that are not in canonical form, and exit 1 if there are any
@@ -87,21 +87,21 @@ fn format_stdin(check: bool) -> Result<Exit, CliError> {
             Err(CliError::could_not_tell("standard input cannot be read as manifests"))
         }
         Err(FormatFileError::WouldChangeContent) => {
-            Err(CliError::could_not_tell(format!("standard input {WOULD_CHANGE_MEANING}")))
+            Err(CliError::could_not_tell(format!("standard input {WOULD_CHANGE_MEANING_MESSAGE}")))
         }
     }
 }
 
-const WOULD_CHANGE_MEANING: &str = "cannot be reformatted without a change of its meaning";
+const WOULD_CHANGE_MEANING_MESSAGE: &str = "cannot be reformatted without a change of its meaning";
 
 /// Formats one file in place, or with `--check` only finds out whether it would change.
 fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
     let name = manifest_dir::relative_to_cwd(&args.path, &file.path);
     let path = if args.path.is_dir() { args.path.join(&file.path) } else { args.path.clone() };
-    let renamed_file = SourceFile { path: name.clone(), bytes: file.bytes.clone() };
+    let file_with_cwd_path = SourceFile { path: name.clone(), bytes: file.bytes.clone() };
     let mut report =
         FormattedFile { file: name, result: FormattedResult::LeftAlone, reason: None, diagnostics: Vec::new() };
-    match manifest::format_file(&renamed_file) {
+    match manifest::format_file(&file_with_cwd_path) {
         Ok(text) if text.as_bytes() == file.bytes => report.result = FormattedResult::Unchanged,
         Ok(_) if args.check => report.result = FormattedResult::WouldChange,
         Ok(text) => match replace_atomically(&path, &file.bytes, text.as_bytes()) {
@@ -109,25 +109,25 @@ fn format_file(args: &FmtArgs, file: &SourceFile) -> FormattedFile {
             Err(error) => report.reason = Some(error.to_string()),
         },
         Err(FormatFileError::InvalidFile(findings)) => report.diagnostics = findings,
-        Err(FormatFileError::WouldChangeContent) => report.reason = Some(WOULD_CHANGE_MEANING.to_owned()),
+        Err(FormatFileError::WouldChangeContent) => report.reason = Some(WOULD_CHANGE_MEANING_MESSAGE.to_owned()),
     }
     report
 }
 
 /// Replaces the content of a file and keeps its mode and owner.
-fn replace_atomically(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
+fn replace_atomically(path: &Path, old_content: &[u8], new_content: &[u8]) -> io::Result<()> {
     let path = fs::canonicalize(path)?;
     let metadata = fs::metadata(&path)?;
     let replacement = Replacement::create(&path, FileMode::PRIVATE)?;
     let mut file = replacement.file();
-    file.write_all(new)?;
+    file.write_all(new_content)?;
     let new_metadata = file.metadata()?;
     if (new_metadata.uid(), new_metadata.gid()) != (metadata.uid(), metadata.gid()) {
         std::os::unix::fs::fchown(file, Some(metadata.uid()), Some(metadata.gid()))?;
     }
-    // A change of the owner can clear bits of the mode, so the mode comes second.
+    // `chown` can clear the setuid and setgid bits, so set the permissions after the owner.
     file.set_permissions(metadata.permissions())?;
-    if fs::read(&path)? != old {
+    if fs::read(&path)? != old_content {
         return Err(io::Error::other("it was changed meanwhile"));
     }
     replacement.commit()
@@ -135,13 +135,13 @@ fn replace_atomically(path: &Path, old: &[u8], new: &[u8]) -> io::Result<()> {
 
 /// Prints the names of changed files on stdout, and errors and a summary on stderr.
 fn print_results(files: &[FormattedFile]) -> Result<(), CliError> {
-    let mut names = String::new();
+    let mut changed_file_names = String::new();
     for file in files {
         if matches!(file.result, FormattedResult::Changed | FormattedResult::WouldChange) {
-            names += &format!("{}\n", file.file);
+            changed_file_names += &format!("{}\n", file.file);
         }
     }
-    term::print(&names)?;
+    term::print(&changed_file_names)?;
     for file in files.iter().filter(|file| file.result == FormattedResult::LeftAlone) {
         diagnostics::print_errors(&file.diagnostics);
         if let Some(reason) = &file.reason {

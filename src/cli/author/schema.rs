@@ -18,7 +18,7 @@ pub struct SchemaArgs {
     /// Only this kind of document, such as Resource
     #[arg(value_parser = parse_kind)]
     pub kind: Option<Kind>,
-    /// Write all schemas into this folder
+    /// Write all schemas into this directory
     #[arg(long, conflicts_with = "kind")]
     pub out: Option<PathBuf>,
 }

@@ -2,7 +2,7 @@
 //!
 //! Input → output: a path → findings on stdout, a summary on stderr, and an exit code: 0 no failure; 1 findings; 2 the
 //! path cannot be read, or the findings cannot be written. If a tree contains several clusters, it is loaded once for
-//! each of them. A finding in a base that clusters share is printed once.
+//! each of them. If several clusters share an overlay base, a finding in that base is printed once.
 
 use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;
@@ -24,7 +24,7 @@ use std::path::{Path, PathBuf};
   hafen validate -o sarif > findings.sarif
   hafen validate --agents snapshot -o gitlab > gl-code-quality-report.json")]
 pub struct ValidateArgs {
-    /// A folder of manifests, or one file
+    /// A directory of manifests, or one file
     #[arg(default_value = ".")]
     pub path: PathBuf,
     /// Output format of the findings
@@ -41,7 +41,7 @@ pub struct ValidateArgs {
 /// The source of the agents' metadata.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum AgentMetadataSource {
-    /// Installed agents describe themselves; for the others hafen's built-in metadata is used
+    /// Installed agents are asked for their metadata; for other agents hafen's built-in metadata is used
     #[default]
     Installed,
     /// Only hafen's built-in metadata, so that the result is the same on every machine
@@ -70,7 +70,7 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
     let use_colour = anstream::AutoStream::choice(&std::io::stdout()) != anstream::ColorChoice::Never;
     let text = diagnostics::render(args.output, &diagnostics, &waived, &files, use_colour);
     match term::print_raw(&text) {
-        // After a closed pipe the exit code still gives the result.
+        // A closed stdout pipe is no error: the exit code must still report the result of the validation.
         Err(error) if error.kind() != ErrorKind::BrokenPipe => return CliError::from(error).report(),
         Ok(()) | Err(_) => {}
     }
@@ -79,7 +79,8 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
     exit_code(&diagnostics, args.deny_warnings)
 }
 
-/// The files of each cluster below a path, and the directory to which their paths are relative.
+/// Reads the manifest files of each cluster below `path`. Each entry is a cluster's directory and its files, whose
+/// paths are relative to that directory.
 fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
     let tree = manifest_dir::scan_tree(path)?;
     let cluster_dirs = manifest::cluster_dirs(&tree.files);
@@ -95,7 +96,7 @@ fn read_clusters(path: &Path) -> std::io::Result<Vec<(PathBuf, SourceTree)>> {
     Ok(clusters)
 }
 
-/// The result of a check. Its paths are relative to the working directory.
+/// The validated files and their findings. All paths are relative to the working directory.
 struct ValidationResult {
     files: Vec<SourceFile>,
     diagnostics: Vec<Diagnostic>,
@@ -108,7 +109,7 @@ impl ValidationResult {
         whatif::check_promises(&mut loaded, &super::simulate::run_on_all_cores);
         let mut waived = loaded.waived;
         let mut diagnostics = loaded.diagnostics;
-        diagnostics.extend(missing_signers(path, loaded.signers));
+        diagnostics.extend(missing_signer_file_findings(path, loaded.signers));
         let (files, diagnostics) = relative_to_cwd(path, tree.files, diagnostics);
         for waived in &mut waived {
             waived.diagnostic.file = manifest_dir::relative_to_cwd(path, &waived.diagnostic.file);
@@ -116,19 +117,20 @@ impl ValidationResult {
         Self { files, diagnostics, waived }
     }
 
-    /// Whether this cluster reads the file of a finding, but does not have the finding.
-    fn reads_file_without(&self, finding: &Diagnostic) -> bool {
+    /// Whether this cluster includes the file that `finding` is about, but did not report that finding.
+    fn has_file_but_not_finding(&self, finding: &Diagnostic) -> bool {
         self.files.iter().any(|file| file.path == finding.file) && !self.diagnostics.contains(finding)
     }
 
-    /// Merges the results of several clusters, with each file and each finding once. Drops the finding that a waiver is
-    /// unused if one of the clusters that read the file uses the waiver.
+    /// Merges the results of several clusters and removes duplicate files and findings. An "unused waiver" finding is
+    /// dropped if another cluster includes the same file and needs the waiver.
     fn merge(mut clusters: Vec<Self>) -> Self {
         let unused_waiver_code = Code::UnusedWaiver.to_string();
         let mut merged = Self { files: Vec::new(), diagnostics: Vec::new(), waived: Vec::new() };
         for cluster in &clusters {
             for finding in &cluster.diagnostics {
-                if finding.code == unused_waiver_code && clusters.iter().any(|other| other.reads_file_without(finding))
+                if finding.code == unused_waiver_code
+                    && clusters.iter().any(|other| other.has_file_but_not_finding(finding))
                 {
                     continue;
                 }
@@ -150,25 +152,27 @@ impl ValidationResult {
     }
 }
 
-/// The findings about files of signers that do not exist. Their paths are relative to the root of the repository.
+/// Returns a finding for each allowed-signers file that the manifests name but that does not exist. The paths of these
+/// files are relative to the root of the repository.
 ///
-/// Manifests outside of a repository may be a copy of a part of one. For them, any directory above may be the root,
-/// and the finding is only a warning.
-fn missing_signers(path: &Path, signer_files: Vec<SignersFile>) -> Vec<Diagnostic> {
-    // If the path cannot be resolved, it is unknown whether the files exist.
+/// Manifests outside a git repository may have been copied from one, so the root is unknown. In that case every parent
+/// directory is tried as the root, and the finding is only a warning.
+fn missing_signer_file_findings(path: &Path, signer_files: Vec<SignersFile>) -> Vec<Diagnostic> {
+    // If `path` cannot be resolved, it is unknown whether the allowed-signers files exist, so report nothing.
     let Ok(real_path) = std::fs::canonicalize(path) else { return Vec::new() };
     let repository = manifest_dir::repository_root(&real_path);
-    let (roots, severity): (Vec<&Path>, _) = match &repository {
+    let (possible_roots, severity): (Vec<&Path>, _) = match &repository {
         Some(root) => (vec![root], Severity::Error),
         None => (real_path.ancestors().collect(), Severity::Warning),
     };
 
-    let missing =
-        signer_files.into_iter().filter(|signers| roots.iter().all(|root| is_missing(&root.join(&signers.path))));
-    missing.map(|signers| Diagnostic { severity, ..signers.if_missing }).collect()
+    let missing_files = signer_files
+        .into_iter()
+        .filter(|signers| possible_roots.iter().all(|root| is_file_missing(&root.join(&signers.path))));
+    missing_files.map(|signers| Diagnostic { severity, ..signers.if_missing }).collect()
 }
 
-fn is_missing(file: &Path) -> bool {
+fn is_file_missing(file: &Path) -> bool {
     match std::fs::symlink_metadata(file) {
         Ok(metadata) => metadata.is_dir(),
         Err(error) => manifest_dir::is_not_found(&error),
@@ -185,7 +189,7 @@ fn relative_to_cwd(
         file.path = manifest_dir::relative_to_cwd(path, &file.path);
     }
     for diagnostic in &mut diagnostics {
-        // A finding about the whole tree has no file.
+        // A finding about the manifests as a whole has no file name.
         if !diagnostic.file.is_empty() {
             diagnostic.file = manifest_dir::relative_to_cwd(path, &diagnostic.file);
         }

@@ -26,7 +26,7 @@ pub struct AgentArgs {
     /// Tell the running daemon to drain this node, record in the log that the node left, and exit
     #[arg(long)]
     stop: bool,
-    /// What to log: one level, or a level for each module
+    /// What to log: one log level, or a log level for each module
     #[arg(
         long,
         env = "HAFEN_LOG",
@@ -51,7 +51,8 @@ enum LogFormat {
     Json,
 }
 
-/// Users name a module as `hafen::daemon`, but the target of its messages is the name of its crate, `hafen_daemon`.
+/// Converts module paths in a log filter to `tracing` targets. Users write `hafen::daemon`, but the target is the crate
+/// name `hafen_daemon`.
 fn with_crate_names(filter: &str) -> String {
     filter.replace("hafen::", "hafen_")
 }
@@ -74,8 +75,8 @@ pub fn run(args: &AgentArgs, context: &CliContext) -> Result<Exit, CliError> {
     start_logging(args.log_format, &args.log)?;
     match daemon::run(&RunOptions { data_dir: context.data_dir.clone() })? {
         DaemonExit::Left => Ok(Exit::Ok),
-        // With its own exit code, the unit's `Restart=always` restarts the daemon after a stray SIGTERM, but not after
-        // a requested stop.
+        // SIGTERM gets a distinct exit code. The systemd unit uses it to restart the daemon after a stray SIGTERM, but
+        // not after a requested stop.
         DaemonExit::Terminated => Ok(Exit::Terminated),
     }
 }

@@ -1,11 +1,12 @@
 //! `hafen hook`: the git hooks of the node's repository.
 //!
-//! Input → output: what git passes on stdin and in the environment, and the daemon's decision → messages for the pusher
-//! on stderr (git shows them as `remote: …`), and the answer to git. `pre-receive` only checks: it shows findings and
-//! the plan, also for `hafen plan --remote`. `proc-receive` proposes the commit, and answers ok, refused, or outcome
-//! unknown.
+//! Input → output: git's stdin and environment, and the daemon's decision → messages for the pusher on stderr (git
+//! shows them as `remote: …`), and the result for git. `pre-receive` only checks the push and shows findings and the
+//! plan. It also answers `hafen plan --remote`. `proc-receive` proposes the commit as the new target, and reports
+//! accepted, refused, or outcome unknown.
 //!
-//! Invariant: if the outcome is unknown, the answer is never ok, and never a plain refusal.
+//! Invariant: an unknown outcome is never reported as success. It is reported as a refusal whose reason begins with
+//! `UNKNOWN`.
 
 use crate::CliContext;
 use crate::author::plan;
@@ -25,7 +26,7 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::path::PathBuf;
 
-/// Answer git (the repository's hooks call this, not people)
+/// Run a git hook (called by the repository's hooks, not by people)
 #[derive(Debug, clap::Args)]
 pub struct HookArgs {
     #[arg(value_enum)]
@@ -49,38 +50,38 @@ pub async fn run(args: &HookArgs, context: &CliContext) -> Result<Exit, CliError
     }
 }
 
-fn push_refused(reason: impl std::fmt::Display) -> CliError {
+fn push_refused_error(reason: impl std::fmt::Display) -> CliError {
     CliError::new(CliErrorKind::Failed, format!("push refused: {reason}"))
 }
 
 async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
-    let updates = parse_updates(std::io::stdin().lock()).map_err(push_refused)?;
+    let updates = parse_updates(std::io::stdin().lock()).map_err(push_refused_error)?;
     match plan_query(&updates) {
         Some(PlanQuery::IsSupported) => return answer_plan_request(PLAN_READY),
         Some(PlanQuery::Plan(revision)) => {
-            let options = PushOptions::from_env().map_err(push_refused)?;
-            let repo = Repo::open_in_hook().map_err(push_refused)?;
-            let check = check_revision(client, revision, None, &options, &repo).await?;
-            let json = serde_json::to_string(&check).map_err(push_refused)?;
+            let options = PushOptions::from_env().map_err(push_refused_error)?;
+            let repo = Repo::open_in_hook().map_err(push_refused_error)?;
+            let check_result = check_revision(client, revision, None, &options, &repo).await?;
+            let json = serde_json::to_string(&check_result).map_err(push_refused_error)?;
             // git replaces control characters in the output of a hook, and JSON does not escape DEL.
             return answer_plan_request(&json.replace('\u{7f}', "\\u007f"));
         }
         None => {}
     }
-    let (update, revision) = check_updates(&updates).map_err(push_refused)?;
-    let options = PushOptions::from_env().map_err(push_refused)?;
-    let repo = Repo::open_in_hook().map_err(push_refused)?;
-    let check = check_revision(client, revision, update.old.as_ref(), &options, &repo).await?;
-    show_findings(&check, &repo, revision);
-    if check.has_errors() {
-        return Err(push_refused("the manifests are not valid").hint(EXPLAIN_HINT));
+    let (update, revision) = check_updates(&updates).map_err(push_refused_error)?;
+    let options = PushOptions::from_env().map_err(push_refused_error)?;
+    let repo = Repo::open_in_hook().map_err(push_refused_error)?;
+    let check_result = check_revision(client, revision, update.old.as_ref(), &options, &repo).await?;
+    show_findings(&check_result, &repo, revision);
+    if check_result.has_errors() {
+        return Err(push_refused_error("the manifests are not valid").hint(EXPLAIN_HINT));
     }
-    if let Some(plan_view) = &check.plan {
+    if let Some(plan_view) = &check_result.plan {
         term::print_stderr(plan::format_text(plan_view, changes::Detail::Concise).trim_end());
     }
-    match &check.refusal {
-        Some(refusal) => Err(push_refused(refusal)),
-        None if options.dry_run => Err(push_refused("it was a dry run")),
+    match &check_result.refusal {
+        Some(refusal) => Err(push_refused_error(refusal)),
+        None if options.dry_run => Err(push_refused_error("it was a dry run")),
         None => Ok(Exit::Ok),
     }
 }
@@ -91,7 +92,8 @@ fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
     Ok(Exit::No)
 }
 
-/// Has the daemon check a revision that is still in git's quarantine.
+/// Asks the daemon to check a pushed revision. Its objects are still in git's quarantine directory, where git keeps
+/// them until the push is accepted.
 async fn check_revision(
     client: &Client,
     revision: &Revision,
@@ -138,10 +140,10 @@ fn push_option_names(options: &PushOptions) -> Vec<String> {
     names
 }
 
-fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
-    // Show a pusher only what needs action. `hafen validate` shows the notes too.
+fn show_findings(check_result: &CheckView, repo: &Repo, revision: &Revision) {
+    // Show only errors and warnings during a push. `hafen validate` shows the notes too.
     let diagnostics: Vec<_> =
-        check.diagnostics.iter().filter(|diagnostic| diagnostic.severity != Severity::Note).cloned().collect();
+        check_result.diagnostics.iter().filter(|diagnostic| diagnostic.severity != Severity::Note).cloned().collect();
     if diagnostics.is_empty() {
         return;
     }
@@ -163,7 +165,7 @@ fn show_findings(check: &CheckView, repo: &Repo, revision: &Revision) {
 async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
     let mut input = std::io::stdin().lock();
     let mut output = std::io::stdout().lock();
-    let request = read_request(&mut input, &mut output).map_err(push_refused)?;
+    let request = read_request(&mut input, &mut output).map_err(push_refused_error)?;
     let reports: Vec<RefReport> = match check_updates(&request.updates) {
         Err(error) => {
             let names = request.updates.iter().map(|update| update.name.clone());
@@ -180,22 +182,22 @@ async fn proc_receive(client: &Client) -> Result<Exit, CliError> {
             for warning in answer.iter().flat_map(|view| &view.warnings) {
                 term::print_warning(warning);
             }
-            vec![push_report(&update.name, revision, answer)]
+            vec![ref_report(&update.name, revision, answer)]
         }
     };
-    write_report(&mut output, &reports).map_err(push_refused)?;
+    write_report(&mut output, &reports).map_err(push_refused_error)?;
     Ok(Exit::Ok)
 }
 
-/// What to tell git about the pushed ref.
-fn push_report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefReport {
+/// Converts the daemon's response to the result that `proc-receive` reports to git for the pushed ref.
+fn ref_report(name: &str, revision: &Revision, answer: Result<PushView, ClientError>) -> RefReport {
     let name = name.to_owned();
 
     let reason = match answer {
         Ok(PushView { answer: PushAnswer::Accepted, .. }) => return RefReport::Accepted { name },
         Ok(PushView { answer: PushAnswer::Refused, reason, .. }) => reason.unwrap_or_else(|| "refused".to_owned()),
         Ok(PushView { answer: PushAnswer::Unknown, reason, .. }) => {
-            unknown_outcome(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
+            unknown_outcome_message(revision, reason.as_deref().unwrap_or("no answer from the cluster"))
         }
         Err(ClientError::Refused(error)) if error.code != hafen_api::ErrorCode::Unknown => error.message,
         Err(error @ (ClientError::Unreachable { .. } | ClientError::Denied { .. })) => {
@@ -206,14 +208,14 @@ fn push_report(name: &str, revision: &Revision, answer: Result<PushView, ClientE
             | ClientError::TimedOut { .. }
             | ClientError::Broken(_)
             | ClientError::BadAnswer(_)),
-        ) => unknown_outcome(revision, &error.to_string()),
+        ) => unknown_outcome_message(revision, &error.to_string()),
     };
     RefReport::Refused { name, reason }
 }
 
-/// The reason for git if nobody knows whether the push was accepted. The advice comes first, because git may cut the
-/// line.
-fn unknown_outcome(revision: &Revision, cause: &str) -> String {
+/// The refusal message for a push whose outcome is unknown. The advice comes before the cause, because git may truncate
+/// the line.
+fn unknown_outcome_message(revision: &Revision, cause: &str) -> String {
     format!("UNKNOWN, it may have been accepted: run `hafen status --revision {}` ({cause})", revision.short())
 }
 
@@ -223,7 +225,7 @@ mod tests {
     use hafen_api::{ApiError, ErrorCode};
 
     fn report_result(answer: Result<PushView, ClientError>) -> Result<(), String> {
-        match push_report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
+        match ref_report("refs/heads/main", &Revision::new("a".repeat(40)), answer) {
             RefReport::Accepted { .. } => Ok(()),
             RefReport::Refused { reason, .. } => Err(reason),
         }

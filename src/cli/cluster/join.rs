@@ -11,8 +11,9 @@ use std::net::IpAddr;
 ///
 /// `hafen token` on any node prints the token. `-` reads it from stdin, so that it does not appear in process lists.
 ///
-/// The name may be that of a dead node: this machine then takes its place. If nothing proves yet that the node is off, the
-/// command says how to prove it. A join that failed or was interrupted can be repeated with the same token.
+/// If the name belongs to a dead node, this machine replaces that node. If there is no evidence yet that the dead node
+/// is off, the command says how to provide it. A failed or interrupted `hafen join` can be repeated with the same
+/// token.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen join TOKEN --name n2 --addresses 192.0.2.2
@@ -43,8 +44,8 @@ pub fn run(args: &JoinArgs, context: &CliContext) -> Result<Exit, CliError> {
         addresses: args.addresses.clone(),
         port: args.listen,
     })?;
-    if let Some(earlier_join_note) = &outcome.predecessor_note {
-        term::print_stderr(earlier_join_note);
+    if let Some(predecessor_note) = &outcome.predecessor_note {
+        term::print_stderr(predecessor_note);
     }
     if let Some(backup_dir) = &outcome.archive_dir {
         term::print_stderr(&format!("the data of the earlier join is in {}, and may be deleted", backup_dir.display()));

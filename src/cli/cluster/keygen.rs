@@ -1,4 +1,4 @@
-//! `hafen keygen`: creates this node's key for secrets in git.
+//! `hafen keygen`: creates the age key with which this node decrypts secrets that are stored in git.
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -7,7 +7,7 @@ use hafen_agent::secrets::{self, AgeKeys};
 use hafen_api::types::KeyView;
 use std::path::PathBuf;
 
-/// Create this node's key for secrets in git, and print its recipient
+/// Create this node's key for secrets in git, and print its public key (the age recipient)
 ///
 /// Secrets in manifests can be encrypted with age or SOPS: `secrets: { password: { age: … } }` or `{ sops: { file: …,
 /// key: … } }`. A node can decrypt them only if they were encrypted for its key. This command creates the key in a file
@@ -21,7 +21,7 @@ use std::path::PathBuf;
   hafen keygen --another      # from now on; what older keys open stays open until you remove them
   sops encrypt --age \"$(hafen keygen)\" --in-place secrets.enc.yaml")]
 pub struct KeygenArgs {
-    /// Create one more key and make it the first; older keys are kept
+    /// Create an additional key and print its recipient from now on; older keys still decrypt
     #[arg(long)]
     another: bool,
     /// Print the recipient of the existing key; create none

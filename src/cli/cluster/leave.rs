@@ -1,4 +1,4 @@
-//! `hafen leave`: takes this node out of the cluster. `hafen agent --stop` shares its way of stopping the daemon.
+//! `hafen leave`: takes this node out of the cluster. `hafen agent --stop` also uses this module to stop the daemon.
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
@@ -12,8 +12,8 @@ use std::time::{Duration, Instant};
 /// Take this node out of the cluster for good
 ///
 /// First remove its Node document from git, and push. The command then drains the node, stops the daemon and removes
-/// the node from the voters. The node's old data is moved to a folder in its data directory. `hafen join` makes the
-/// machine a node again.
+/// the node from the voters. The node's old data is moved to a subdirectory of its data directory. `hafen join` makes
+/// the machine a node again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen leave
@@ -35,8 +35,9 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
     let deadline = Instant::now() + timeout;
     let mut last_message = String::new();
     loop {
-        let pending = match client.get::<StatusView>("/v1/status", &[]).await {
-            // The socket is closed a moment before the process ends. A service manager would not start a new daemon yet.
+        let pending_reason = match client.get::<StatusView>("/v1/status", &[]).await {
+            // The daemon closes its socket shortly before it exits. Keep waiting while it still has the Raft log open,
+            // because a service manager would not start a new daemon yet.
             Err(ClientError::Unreachable { .. } | ClientError::Broken(_)) if log::is_open(&context.data_dir) => {
                 "the daemon is ending".to_owned()
             }
@@ -47,18 +48,18 @@ pub async fn shut_down(context: &CliContext, kind: ShutdownKind, timeout: Durati
             }
             Ok(status) => match (WaitFor::NodeEmpty { node: status.node.clone() }).progress(&status) {
                 Progress::Reached => "everything is stopped here, leaving".to_owned(),
-                Progress::Missing(pending) | Progress::Stuck(pending) => pending,
+                Progress::Missing(pending_reason) | Progress::Stuck(pending_reason) => pending_reason,
             },
         };
-        if pending != last_message {
-            term::print_stderr(&term::dim(&pending));
-            last_message.clone_from(&pending);
+        if pending_reason != last_message {
+            term::print_stderr(&term::dim(&pending_reason));
+            last_message.clone_from(&pending_reason);
         }
         if Instant::now() >= deadline {
             let timeout_text = hafen_model::duration::format(timeout);
             return Err(CliError::new(
                 CliErrorKind::TimedOut,
-                format!("the daemon still runs after {timeout_text}: {pending}"),
+                format!("the daemon still runs after {timeout_text}: {pending_reason}"),
             ));
         }
         tokio::time::sleep(POLL_INTERVAL).await;

@@ -1,4 +1,4 @@
-//! `hafen login` and `hafen sessions`: who may use the console.
+//! `hafen login` and `hafen sessions`: manage who may use the web console.
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -20,13 +20,13 @@ pub struct LoginArgs {
     /// The author of your commits, as `NAME <MAIL>`; by default your user at this node
     #[arg(long, env = "HAFEN_AUTHOR")]
     author: Option<String>,
-    /// The session only reads
+    /// Make the session read-only
     #[arg(long)]
     viewer: bool,
     /// How long the session lasts, at most 30d
     #[arg(long, default_value = "8h", value_parser = term::parse_duration, value_name = "TIME")]
     ttl: Duration,
-    /// Also show the link as a code for a phone
+    /// Also show the link as a QR code
     #[arg(long)]
     qr: bool,
     #[command(flatten)]
@@ -39,7 +39,7 @@ pub struct LoginArgs {
   hafen sessions
   hafen sessions --end 3f2a91c0")]
 pub struct SessionsArgs {
-    /// End this session or link
+    /// End the session, or revoke the unused login link, with this id
     #[arg(long, value_name = "ID")]
     end: Option<String>,
     #[command(flatten)]

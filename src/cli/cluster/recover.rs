@@ -11,8 +11,8 @@ use std::io::IsTerminal;
 /// For a cluster that has lost its quorum and will not get it back. Stop the daemon of the node that shall continue,
 /// and run this command there. With `--off` you confirm that a node is powered off: this node then starts the services
 /// that ran there. If such a node is not off, its services run twice and data is lost. This node becomes the only
-/// voter, in a new generation. The other nodes cannot return with their old data; they join again with `hafen join` and
-/// an empty data directory.
+/// voter, and the cluster's generation (the count of such recoveries) increases. The other nodes cannot return with
+/// their old data; they join again with `hafen join` and an empty data directory.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen recover --alone --off n2 --reason 'burnt down; unplugged it myself'
@@ -24,7 +24,7 @@ pub struct RecoverArgs {
     /// A node that is powered off; repeat the option for each node
     #[arg(long, value_name = "NODE")]
     off: Vec<String>,
-    /// How you know that they are off
+    /// How you know that the nodes of `--off` are powered off
     #[arg(long, value_name = "TEXT")]
     reason: String,
     /// Do not ask for confirmation
@@ -38,7 +38,7 @@ pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
         return Err(CliError::usage("`--reason` is empty: it stays in the log for those who ask later"));
     }
     if !args.yes {
-        confirm(args)?;
+        ask_for_confirmation(args)?;
     }
     let operator = std::env::var("SUDO_USER").or_else(|_| std::env::var("USER")).unwrap_or_else(|_| "root".into());
     let options = RecoverOptions {
@@ -61,7 +61,7 @@ pub fn run(args: &RecoverArgs, context: &CliContext) -> Result<Exit, CliError> {
 }
 
 /// Asks the operator to type the names of the nodes that are off, to prevent mistakes.
-fn confirm(args: &RecoverArgs) -> Result<(), CliError> {
+fn ask_for_confirmation(args: &RecoverArgs) -> Result<(), CliError> {
     let expected_input = if args.off.is_empty() { "alone".to_owned() } else { args.off.join(" ") };
     if !std::io::stdin().is_terminal() {
         return Err(CliError::usage("not confirmed").hint("without a terminal, add `--yes`"));

@@ -9,9 +9,10 @@ use std::net::IpAddr;
 
 /// Tell this node new addresses of nodes, while its daemon is stopped
 ///
-/// For machines that got new addresses before git named them: the nodes do not reach each other, so nothing can be pushed.
-/// Stop the daemon on every node, run the same command on every node, and start the daemons. Then change `addresses` in
-/// the Node documents and push. The command can be repeated, and changes nothing else.
+/// Use it if the machines got new IP addresses before the manifests were changed. The nodes then cannot reach each
+/// other, so nothing can be pushed. Stop the daemon on every node, run the same command on every node, and start the
+/// daemons. Then change `addresses` in the Node documents and push. The command can be repeated, and changes nothing
+/// else.
 ///
 /// To change addresses while the nodes reach each other, only push the changed Node documents.
 #[derive(Debug, clap::Args)]
@@ -20,7 +21,7 @@ use std::net::IpAddr;
   hafen renumber n1=192.0.2.11,198.51.100.11 n2=192.0.2.12,198.51.100.12")]
 pub struct RenumberArgs {
     /// The name of a node, and its addresses in the order of its Node document
-    #[arg(required = true, value_parser = parse_node, value_name = "NODE=A[,B]")]
+    #[arg(required = true, value_parser = parse_node_addresses, value_name = "NODE=A[,B]")]
     nodes: Vec<(String, Vec<IpAddr>)>,
 }
 
@@ -35,7 +36,7 @@ enum ParseNodeError {
 }
 
 /// Parses `NODE=A[,B]`.
-fn parse_node(text: &str) -> Result<(String, Vec<IpAddr>), ParseNodeError> {
+fn parse_node_addresses(text: &str) -> Result<(String, Vec<IpAddr>), ParseNodeError> {
     let (name, address_list) = text.split_once('=').ok_or(ParseNodeError::MissingAddresses)?;
     let name = parse_name(name)?;
     let mut addresses = Vec::new();
@@ -64,12 +65,16 @@ fn format_addresses(addresses: &[IpAddr]) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::parse_node;
+    use super::parse_node_addresses;
 
     #[test]
     fn a_node_has_a_name_and_addresses() {
-        let (name, addresses) = parse_node("n1=192.0.2.1,2001:db8::1").unwrap();
+        let (name, addresses) = parse_node_addresses("n1=192.0.2.1,2001:db8::1").unwrap();
         assert_eq!((name.as_str(), addresses.len()), ("n1", 2));
-        assert!(["n1", "n1=", "=192.0.2.1", "n1=192.0.2.1,", "n1=host"].iter().all(|text| parse_node(text).is_err()));
+        assert!(
+            ["n1", "n1=", "=192.0.2.1", "n1=192.0.2.1,", "n1=host"]
+                .iter()
+                .all(|text| parse_node_addresses(text).is_err())
+        );
     }
 }

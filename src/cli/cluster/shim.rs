@@ -1,7 +1,7 @@
 //! `hafen shim`: stands in for Pacemaker's helper programs (`crm_attribute`, `crm_master` and others) that agents call.
 //!
-//! Passes the call to the daemon, prints the daemon's answer, and exits with the code in it. The parameters of the
-//! agent can contain secrets, so they are not sent.
+//! Passes the call to the daemon, prints the daemon's answer, and exits with the exit code from that answer. The
+//! parameters of the agent can contain secrets, so they are not sent.
 
 use crate::CliContext;
 use crate::error::{CliError, Exit};
@@ -24,8 +24,8 @@ pub struct ShimArgs {
     arguments: Vec<String>,
 }
 
-/// Whether to send this environment variable to the daemon. The daemon needs to know whose call it is, but no parameter
-/// of the agent.
+/// Whether to send this environment variable to the daemon. The daemon needs the variables that identify the calling
+/// resource. Resource parameters are not sent, because they can contain secrets.
 fn is_forwarded(name: &str) -> bool {
     name.starts_with("HAFEN_")
         || name.starts_with("OCF_RESKEY_CRM_meta_")
@@ -42,7 +42,7 @@ pub async fn run(args: &ShimArgs, context: &CliContext) -> Result<Exit, CliError
     let response: ShimView = client.post("/v1/shim", &call).await?;
     std::io::stdout().write_all(response.stdout.as_bytes())?;
     std::io::stderr().write_all(response.stderr.as_bytes())?;
-    // Exit with the helper's own code, because agents compare it.
+    // Exit with the code that Pacemaker's helper program would return, because resource agents check it.
     std::process::exit(i32::from(response.exit))
 }
 

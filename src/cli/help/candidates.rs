@@ -1,8 +1,8 @@
 //! The names that a shell may complete: nodes, resources, groups, clones, fencing devices.
 //!
 //! Input → output: the status of the daemon on this machine, or else the manifests in the current directory → names.
-//! The value name of an argument (`NODE`) says which names it takes, so a new command needs no code here. If neither
-//! source answers in time, there are no names and no error.
+//! The clap `value_name` of an argument, such as `NODE`, selects the kind of names, so a new command needs no code
+//! here. If neither source answers in time, there are no names and no error.
 
 use crate::DEFAULT_DATA_DIR;
 use crate::cluster::init::parse_name;
@@ -18,18 +18,19 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// How long a person who pressed Tab waits for the daemon, and then for the manifests.
+/// The timeout of each lookup during a completion: first the request to the daemon, then the reading of the manifests.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CompletionNames {
     nodes: BTreeSet<String>,
-    /// Includes groups and clones.
+    /// The names of resources, groups and clones.
     resources: BTreeSet<String>,
     devices: BTreeSet<String>,
 }
 
-/// Gives candidates to all arguments that take a name. `source` is asked only when such an argument is completed.
+/// Attaches completion candidates to every argument that takes the name of a node, resource or device. `source` is
+/// called only when the user completes such an argument.
 pub fn attach_candidates(command: Command, source: fn() -> CompletionNames) -> Command {
     command
         .mut_args(|arg| with_candidates(arg, source))
@@ -41,7 +42,7 @@ fn with_candidates(arg: Arg, source: fn() -> CompletionNames) -> Arg {
     arg.add(ArgValueCandidates::new(move || source().into_candidates(kind)))
 }
 
-/// The names that an argument takes.
+/// The kind of object whose name a command-line argument takes.
 #[derive(Debug, Clone, Copy)]
 enum NameKind {
     Node,
@@ -51,7 +52,7 @@ enum NameKind {
 }
 
 impl NameKind {
-    /// None if the argument does not take a name.
+    /// Derives the kind from the argument's `value_name`. `None` if the argument does not take the name of an object.
     fn of(arg: &Arg) -> Option<Self> {
         let [value_name] = arg.get_value_names()? else { return None };
         match value_name.as_str() {
@@ -72,12 +73,13 @@ impl CompletionNames {
             NameKind::NodeOrResource => self.nodes.into_iter().chain(self.resources).collect(),
             NameKind::Device => self.devices,
         };
-        // The shell inserts a candidate without quoting it, and an invalid manifest may have any text as a name.
+        // Offer only valid names. The shell inserts a candidate without quoting it, and an invalid manifest may have
+        // any string as a name.
         names.into_iter().filter(|name| parse_name(name).is_ok()).map(CompletionCandidate::new).collect()
     }
 }
 
-/// The names that this machine knows.
+/// Gets the names for completion from the local daemon, or else from the manifests in the current directory.
 pub fn lookup_names() -> CompletionNames {
     let argv: Vec<OsString> = std::env::args_os().collect();
     let dir = data_dir(&argv, std::env::var_os("HAFEN_DATA_DIR"));
@@ -85,14 +87,14 @@ pub fn lookup_names() -> CompletionNames {
 }
 
 /// The data directory that the command line being completed would use.
-fn data_dir(argv: &[OsString], from_env: Option<OsString>) -> PathBuf {
+fn data_dir(argv: &[OsString], data_dir_from_env: Option<OsString>) -> PathBuf {
     if let Some(value) = argv.iter().skip_while(|word| *word != "--data-dir").nth(1) {
         return value.into();
     }
     if let Some(value) = argv.iter().find_map(|word| word.to_str()?.strip_prefix("--data-dir=")) {
         return value.into();
     }
-    from_env.map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from)
+    data_dir_from_env.map_or_else(|| DEFAULT_DATA_DIR.into(), PathBuf::from)
 }
 
 fn names_from_daemon(dir: &Path) -> Option<CompletionNames> {
@@ -111,16 +113,17 @@ fn names_from_status(status: StatusView) -> CompletionNames {
     }
 }
 
-/// The names in the manifests of the current directory. None outside a git repository, where it may be very large.
+/// The names in the manifests of the current directory. `None` outside a git repository, because an arbitrary directory
+/// may be too large to scan.
 fn names_from_current_dir() -> Option<CompletionNames> {
     manifest_dir::repository_root(Path::new("."))?;
     let (sender, receiver) = std::sync::mpsc::channel();
-    // If this takes too long, the thread ends with the process.
+    // After a timeout the thread is not joined. It ends when the process exits.
     std::thread::spawn(move || sender.send(names_from_dir(Path::new("."))));
     receiver.recv_timeout(LOOKUP_TIMEOUT).ok()?
 }
 
-/// Prints no warnings, because they would end up in the line that is being typed.
+/// The names in the manifests below `dir`. Prints no warnings, because they would garble the user's command line.
 fn names_from_dir(dir: &Path) -> Option<CompletionNames> {
     manifest_dir::scan_tree(dir).ok().map(|tree| names_from_files(&tree.files))
 }

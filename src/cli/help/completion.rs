@@ -1,10 +1,9 @@
 //! `hafen completion`: prints completion scripts for shells, and answers the requests of these scripts.
 //!
-//! A script calls `hafen` with the words of the line and the variable [`COMPLETE_VARIABLE`]. So it needs no change when
-//! commands are added, and names come from the cluster ([`candidates`]).
+//! A completion script calls `hafen` with the words typed so far, and sets [`COMPLETE_VARIABLE`]. So the script stays
+//! valid when commands are added, and it can offer names from the cluster ([`candidates`]).
 //!
-//! Invariant: an answer is a list of candidates or nothing. An error message would end up in the line that is being
-//! typed.
+//! Invariant: a completion request prints candidates or nothing. An error message would garble the user's command line.
 
 use super::candidates;
 use crate::error::{CliError, Exit};
@@ -15,14 +14,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 /// The environment variable that marks a call as a request for completions. Its value is the name of the shell.
 const COMPLETE_VARIABLE: &str = "HAFEN_COMPLETE";
 
-/// zsh autoloads the script from its `fpath` at the first completion. Without this call, the first Tab would only
-/// define the function, and complete nothing.
+/// A line appended to the zsh script that calls the completion function. zsh autoloads the script from `fpath` at the
+/// first Tab. Without this line, that first Tab would only define the function and complete nothing.
 const ZSH_AUTOLOAD_CALL: &str = "\n[[ ${funcstack[1]} == _hafen ]] && _clap_dynamic_completer_hafen \"$@\"\n";
 
 /// Print a shell's completion script
 ///
 /// It completes commands, options, and the names of nodes, resources, groups, clones and fencing devices. Names come
-/// from the daemon on this machine, or from the manifests in this folder if it is in a git repository.
+/// from the daemon on this machine, or from the manifests in the current directory if it is in a git repository.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen completion bash > /etc/bash_completion.d/hafen")]
@@ -48,10 +47,11 @@ fn completion_script(shell: clap_complete::Shell) -> Result<String, CliError> {
     Ok(String::from_utf8_lossy(&script).into_owned())
 }
 
-/// Prints the completions if a shell's script asks for them. None if this is a normal call.
+/// Prints the completions if a shell's script asks for them. Returns `None` if this process was not started for
+/// completion.
 pub fn complete_if_requested(command: fn() -> clap::Command) -> Option<Exit> {
     std::env::var_os(COMPLETE_VARIABLE)?;
-    // The message of a panic would end up in the line that is being typed.
+    // Silence panics, because their message would garble the user's command line.
     std::panic::set_hook(Box::new(|_| {}));
     let current_dir = std::env::current_dir().ok();
     let completer = CompleteEnv::with_factory(|| candidates::attach_candidates(command(), candidates::lookup_names))

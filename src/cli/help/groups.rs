@@ -60,7 +60,7 @@ pub fn with_grouped_help(command: Command) -> Command {
     command.help_template(template)
 }
 
-/// The heading and the commands of each group.
+/// The subcommands as `hafen --help` groups them, each group with its heading.
 pub fn commands_by_group(command: &Command) -> Vec<(&'static str, Vec<&Command>)> {
     let mut groups = Vec::new();
     for (heading, names) in COMMAND_GROUPS {
@@ -80,21 +80,22 @@ fn display_position(name: &str) -> usize {
 }
 
 fn help_template(command: &Command) -> String {
-    let header = command.get_styles().get_header();
-    let literal = command.get_styles().get_literal();
+    let header_style = command.get_styles().get_header();
+    let literal_style = command.get_styles().get_literal();
     let width = listed_commands().map(str::len).max().unwrap_or(0);
-    let mut list = String::new();
+    let mut command_list = String::new();
     for (heading, commands) in commands_by_group(command) {
-        let _ = writeln!(list, "{header}{heading}:{header:#}");
+        let _ = writeln!(command_list, "{header_style}{heading}:{header_style:#}");
         for subcommand in commands {
             let about = subcommand.get_about().map(ToString::to_string).unwrap_or_default();
-            let _ = writeln!(list, "  {literal}{:width$}{literal:#}  {about}", subcommand.get_name());
+            let _ =
+                writeln!(command_list, "  {literal_style}{:width$}{literal_style:#}  {about}", subcommand.get_name());
         }
-        list.push('\n');
+        command_list.push('\n');
     }
     format!(
-        "{{before-help}}{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{list}\
-         {header}Options:{header:#}\n{{options}}{{after-help}}"
+        "{{before-help}}{{about-with-newline}}\n{{usage-heading}} {{usage}}\n\n{command_list}\
+         {header_style}Options:{header_style:#}\n{{options}}{{after-help}}"
     )
 }
 

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 pub struct ManArgs {
     /// The command whose page to print; default: the page of hafen itself
     command: Option<String>,
-    /// Write all pages into this folder
+    /// Write all pages into this directory
     #[arg(long, value_name = "DIR", conflicts_with = "command")]
     out: Option<PathBuf>,
 }
@@ -31,7 +31,7 @@ pub fn run(args: &ManArgs, mut command: clap::Command) -> Result<Exit, CliError>
         None => main_page(&command)?,
         Some(name) => subcommand_page(&command, name)?,
     };
-    // Write directly to stdout: the colour filter is for terminal output and would change roff.
+    // Write directly to stdout: `term::print` filters escape sequences, which could alter the roff source.
     std::io::stdout().write_all(&text)?;
     Ok(Exit::Ok)
 }

@@ -2,14 +2,14 @@
 //!
 //! Input → output: a path → the manifests below it, sorted by name, and the files that look like manifests but are
 //! skipped. Paths are relative to the given path, with `/` between parts on every system. If the path is a file, only
-//! that file is read. The bases that overlays build on are read too: the path of a base begins with `../` if the base
-//! is not below the given path.
+//! that file is read. The base directories of overlays are read too. If a base is outside the given path, the paths of
+//! its files begin with `../`.
 //!
-//! The same files count as in a push, with the same limits (`model::git::files`), and the same links are refused. Files
-//! that git ignores are not reported as skipped, because a push does not contain them.
+//! A push and this module select the same files, apply the same limits (`model::git::files`), and refuse the same
+//! symbolic links. Files that git ignores are not reported as skipped, because a push does not contain them.
 //!
 //! Deliberately absent: following symbolic links below the path, because a push does not carry the files that they
-//! point to; reading names that begin with a dot. Errors: the system's message with the path; a limit was exceeded.
+//! point to; reading names that begin with a dot. Errors are I/O errors, with the path added, and exceeded limits.
 
 use crate::print::diagnostics;
 use hafen_files::MAX_TEMPLATE_BYTES;
@@ -24,16 +24,16 @@ use std::convert::Infallible;
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
-/// Reads all manifests below `path`, the bases that their overlays build on, and their templates.
+/// Reads all manifests below `path`, the base directories of their overlays, and the template files that they refer to.
 pub fn scan_tree(path: &Path) -> io::Result<SourceTree> {
     let root = containing_dir(path);
     let root = if root == Path::new("") { Path::new(".") } else { root };
     let repository = repository_root(root);
     let mut reader = ManifestDirReader::default();
-    let own_files = reader.read(path, "")?;
-    let files = manifest::with_bases(own_files, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
+    let files_below_path = reader.read(path, "")?;
+    let files = manifest::with_bases(files_below_path, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
     let files = manifest::with_templates(files, |name| read_template(root, repository.as_deref(), name))?;
-    // A base may be a directory that was read already.
+    // The base of an overlay may be a directory that was already read, so remove duplicates.
     reader.skipped.sort();
     reader.skipped.dedup();
     Ok(SourceTree { files, skipped: reader.skipped })
@@ -49,8 +49,8 @@ pub fn is_not_found(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
 }
 
-/// Reads a template. Returns `None` if a push would not contain it: it is missing, behind a symbolic link or outside of
-/// the repository.
+/// Reads a template file. Returns `None` if a push would not contain the file, because it is missing, behind a symbolic
+/// link or outside the repository.
 fn read_template(root: &Path, repository: Option<&Path>, name: &str) -> io::Result<Option<Vec<u8>>> {
     let path = normalize(&std::fs::canonicalize(root)?.join(name));
     let is_regular_file = std::fs::canonicalize(&path).is_ok_and(|real_path| real_path == path) && path.is_file();
@@ -72,8 +72,8 @@ fn read_at_most(path: &Path, max_bytes: u64) -> io::Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Like [`scan_tree`], for commands that do not check manifests. Reports skipped files on stderr, and fails at the
-/// symbolic links that a push refuses.
+/// Like [`scan_tree`], for commands other than `hafen validate`. Prints a finding on stderr for each skipped file.
+/// Fails if it finds a symbolic link that a push would refuse.
 pub fn read_tree(path: &Path) -> io::Result<Vec<SourceFile>> {
     let SourceTree { files, skipped } = scan_tree(path)?;
     for mut diagnostic in manifest::skipped_file_diagnostics(&skipped) {
@@ -110,7 +110,8 @@ pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
     Ok(files)
 }
 
-/// Converts a path that is relative to `path` into one that is relative to the working directory.
+/// Makes `file` relative to the working directory. It is given relative to `path`, or to its parent if `path` is a
+/// file.
 pub fn relative_to_cwd(path: &Path, file: &str) -> String {
     let root = containing_dir(path);
     normalize(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()
@@ -130,7 +131,7 @@ fn normalize(path: &Path) -> PathBuf {
     normalized
 }
 
-/// Reads directories. The limits hold for all of them together.
+/// Reads directories of manifests. The limits on file count and size apply to the sum of all directories read.
 #[derive(Default)]
 struct ManifestDirReader {
     /// The manifests that the current call of `read` has found.
@@ -138,12 +139,13 @@ struct ManifestDirReader {
     skipped: Vec<SkippedFile>,
     file_count: usize,
     entry_count: usize,
+    /// How many files without a manifest's name were inspected to see whether their content looks like a manifest.
     sniffed_count: usize,
     total_bytes: u64,
 }
 
 impl ManifestDirReader {
-    /// The manifests below `path`, in order of their names. `prefix` goes before their names.
+    /// The manifests below `path`, in order of their names. `prefix` is prepended to each file name.
     fn read(&mut self, path: &Path, prefix: &str) -> io::Result<Vec<SourceFile>> {
         let metadata = std::fs::metadata(path).map_err(|error| read_error(path, error))?;
         if metadata.is_dir() {
@@ -157,7 +159,8 @@ impl ManifestDirReader {
         Ok(files)
     }
 
-    /// The manifests of the base `dir` of an overlay. Empty if that is not a directory in the repository.
+    /// Reads the manifests in `dir`, the base directory of an overlay. Empty if `dir` is not a directory in the
+    /// repository.
     fn read_base(&mut self, root: &Path, repository: Option<&Path>, dir: &str) -> io::Result<Vec<SourceFile>> {
         let base_dir = root.join(dir);
         let real_path = match std::fs::canonicalize(&base_dir) {
@@ -219,8 +222,8 @@ impl ManifestDirReader {
         }
     }
 
-    /// The beginning of a file that is not named like a manifest. Empty if the file has more than `max_bytes`, if too
-    /// many files were inspected already, or if it cannot be read: such a file is probably not a manifest.
+    /// Reads the first bytes of a file that is not named like a manifest, to detect a misnamed manifest. Returns no
+    /// bytes if the file is larger than `max_bytes` or unreadable, or if too many files were inspected already.
     fn first_bytes(&mut self, path: &Path, max_bytes: u64) -> Result<Vec<u8>, Infallible> {
         self.sniffed_count += 1;
         if self.sniffed_count > MAX_SNIFFED_FILES || !std::fs::metadata(path).is_ok_and(|meta| meta.len() <= max_bytes)
@@ -246,8 +249,8 @@ impl ManifestDirReader {
     }
 }
 
-/// Whether a push would refuse this link: it has the name of a manifest, or it leads to a directory or out of the
-/// repository.
+/// Whether a push would refuse this symbolic link. A link is refused if it is named like a manifest, points to a
+/// directory, or points out of the repository.
 fn is_refused_link(link: &Path, name: &str) -> bool {
     if files::is_manifest(name.as_bytes()) || link.is_dir() {
         return true;

@@ -3,7 +3,7 @@
 //! Input → output: a spec and a state → a plan, either in the form that the daemon gives ([`plan_offline`]) or as JSON
 //! for comparison with other planners ([`print_transition`]). Exit codes: 0 planned; 2 an input cannot be read.
 //!
-//! Deliberately absent: dangers and refusals. They belong to a push, and nothing is pushed here.
+//! Deliberately absent: the safety checks that can refuse a push, because nothing is pushed here.
 
 use super::{cib, manifest_dir, transition_view};
 use crate::error::{CliError, Exit};
@@ -18,7 +18,7 @@ use hafen_plan as plan;
 use hafen_state::{State, StateDocument};
 use std::path::{Path, PathBuf};
 
-/// The options that name a cluster other than the running one.
+/// The options that read a cluster from a file instead of asking the running daemon.
 #[derive(Debug, clap::Args)]
 pub struct OfflineArgs {
     /// Use the cluster that this Pacemaker CIB describes, without a daemon; line numbers are those of the files that
@@ -34,15 +34,15 @@ pub struct OfflineArgs {
     now: Option<jiff::Timestamp>,
 }
 
-/// Whether the spec has the line numbers of its objects in the manifests.
+/// Whether the caller needs to know the manifest file and line of each object in the spec.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LineNumbers {
     Needed,
-    /// Skip them for a CIB. This avoids writing and loading its manifests.
+    /// No line numbers are needed. For a CIB, this saves generating manifests and loading them again.
     Skipped,
 }
 
-/// The spec and state of a cluster other than the running one.
+/// The spec and state of a cluster that was read from a CIB or a State document.
 #[derive(Debug)]
 pub struct OfflineCluster {
     pub spec: Spec,
@@ -52,15 +52,16 @@ pub struct OfflineCluster {
 }
 
 impl OfflineArgs {
-    /// Reads the spec and state. `None` if no option names another cluster, so the running one is meant.
-    pub fn read(&self, manifests: &Path, line_numbers: LineNumbers) -> Result<Option<(Spec, State)>, CliError> {
-        Ok(self.read_with_diff(manifests, line_numbers)?.map(|cluster| (cluster.spec, cluster.state)))
+    /// Reads the spec and state from `--cib` or `--state`. Returns `None` if neither is given; the caller then asks the
+    /// daemon.
+    pub fn read(&self, manifests_path: &Path, line_numbers: LineNumbers) -> Result<Option<(Spec, State)>, CliError> {
+        Ok(self.read_with_diff(manifests_path, line_numbers)?.map(|cluster| (cluster.spec, cluster.state)))
     }
 
     /// Like [`OfflineArgs::read`], with the differences between the manifests and the target.
     pub fn read_with_diff(
         &self,
-        manifests: &Path,
+        manifests_path: &Path,
         line_numbers: LineNumbers,
     ) -> Result<Option<OfflineCluster>, CliError> {
         if let Some(file) = &self.cib {
@@ -73,7 +74,7 @@ impl OfflineArgs {
             return Ok(Some(OfflineCluster { spec, state: import.state, diff: None }));
         }
         if let Some(file) = &self.state {
-            return read_offline_cluster(manifests, file, self.now).map(Some);
+            return read_offline_cluster(manifests_path, file, self.now).map(Some);
         }
         if self.now.is_some() {
             return Err(CliError::usage("`--now` needs `--cib` or `--state`"));
@@ -84,28 +85,28 @@ impl OfflineArgs {
 
 /// Reads a State document.
 pub fn read_state_document(file: &Path) -> Result<StateDocument, CliError> {
-    let bytes = std::fs::read(file).map_err(|error| unreadable(file, error))?;
-    let text = text::decode(bytes).ok_or_else(|| unreadable(file, "this is no text"))?;
-    StateDocument::parse(&text).map_err(|error| unreadable(file, error))
+    let bytes = std::fs::read(file).map_err(|error| unreadable_file_error(file, error))?;
+    let text = text::decode(bytes).ok_or_else(|| unreadable_file_error(file, "this is no text"))?;
+    StateDocument::parse(&text).map_err(|error| unreadable_file_error(file, error))
 }
 
-fn unreadable(file: &Path, reason: impl std::fmt::Display) -> CliError {
+fn unreadable_file_error(file: &Path, reason: impl std::fmt::Display) -> CliError {
     CliError::could_not_tell(format!("`{}`: {reason}", file.display()))
 }
 
 /// Like [`load_for_planning`], without the scenarios.
-pub fn load_valid_spec(files: &[SourceFile], manifests: &Path, consequence: &str) -> Result<Spec, CliError> {
-    let (spec, _) = load_for_planning(files, manifests, consequence)?;
+pub fn load_valid_spec(files: &[SourceFile], manifests_path: &Path, consequence: &str) -> Result<Spec, CliError> {
+    let (spec, _) = load_for_planning(files, manifests_path, consequence)?;
     Ok(spec)
 }
 
-/// Loads manifests, and prints their errors or the number of their warnings on stderr. An error that would only prevent
-/// a cluster from following them counts as a warning.
+/// Loads manifests, and prints their errors or the number of their warnings on stderr. An error that blocks only
+/// deployment, not planning, counts as a warning.
 ///
-/// `manifests` is the path to name in messages. `consequence` says what is impossible without valid manifests.
+/// `manifests` is the path to name in messages. `consequence` completes the error "the manifests are not valid, so …".
 pub fn load_for_planning(
     files: &[SourceFile],
-    manifests: &Path,
+    manifests_path: &Path,
     consequence: &str,
 ) -> Result<(Spec, Vec<Scenario>), CliError> {
     let loaded = manifest::load_for(Purpose::Plan, files, &AgentCatalogue::default());
@@ -116,24 +117,25 @@ pub fn load_for_planning(
     let warning_count = diagnostics::count_severity(&loaded.diagnostics, Severity::Warning);
     if warning_count > 0 {
         let warnings = term::pluralize(warning_count, "warning", "warnings");
-        term::print_stderr(&format!("{}: `hafen validate {}`", term::dim(&warnings), manifests.display()));
+        term::print_stderr(&format!("{}: `hafen validate {}`", term::dim(&warnings), manifests_path.display()));
     }
     Ok((spec, loaded.scenarios))
 }
 
 /// Reads manifests, and the state of a cluster from a State document.
 fn read_offline_cluster(
-    manifests: &Path,
+    manifests_path: &Path,
     state: &Path,
     now: Option<jiff::Timestamp>,
 ) -> Result<OfflineCluster, CliError> {
-    let files = manifest_dir::read_relative_to_cwd(manifests).map_err(CliError::could_not_tell)?;
-    let mut spec = load_valid_spec(&files, manifests, "there is no plan")?;
+    let files = manifest_dir::read_relative_to_cwd(manifests_path).map_err(CliError::could_not_tell)?;
+    let mut spec = load_valid_spec(&files, manifests_path, "there is no plan")?;
     let document = read_state_document(state)?;
     let mut diff = None;
     if let Some(target) = &document.target {
         for (agent, traits) in &target.agents {
-            // Agents need not be installed here. Take the missing ones from the State document.
+            // The resource agents may not be installed on this machine. Take missing agent metadata from the State
+            // document.
             spec.agents.entry(agent.clone()).or_insert_with(|| traits.clone());
         }
         let from = Some(target.revision.to_string());
@@ -146,13 +148,13 @@ fn read_offline_cluster(
     Ok(OfflineCluster { spec, state, diff })
 }
 
-/// Prints the plan for `-o transition`: the document that is the same for every planner.
+/// Prints the plan for `-o transition`: a JSON document for comparison with other planners, such as Pacemaker's.
 pub fn print_transition(spec: &Spec, state: &State) -> Result<Exit, CliError> {
     term::print_json(&plan::transition(spec, state))?;
     Ok(Exit::Ok)
 }
 
-/// The plan in the form that the daemon would give.
+/// Computes a plan locally, as the same [`PlanView`] that the daemon would return.
 pub fn plan_offline(cluster: &OfflineCluster) -> PlanView {
     let Some(diff) = &cluster.diff else { return transition_view::plan_view(&cluster.spec, &cluster.state) };
     let mut view = planned::plan_view(&cluster.spec, &cluster.state);

@@ -1,4 +1,5 @@
-//! Presents the planner's transition as a plan, for a cluster whose target is unknown.
+//! Converts the planner's transition (the actions from the current to the desired placement) to a [`PlanView`]. Used
+//! for a cluster whose target is unknown.
 //!
 //! A CIB, or a State document without a target, has no manifests to compare with. So this plan has no changes of
 //! documents and no estimates, only actions and outages.
@@ -10,14 +11,15 @@ use hafen_plan::{SequencedEntry, TransitionAction, TransitionOp, TransitionOutco
 use hafen_state::State;
 use std::collections::BTreeMap;
 
-/// Plans the transition of a cluster, and converts it to the form that the daemon gives.
+/// Plans the actions that bring a cluster to its desired placement, as the [`PlanView`] that the daemon would return.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let outcome = hafen_plan::transition(spec, state);
     let actions = runnable_actions(spec, &outcome);
-    let mut outages: Vec<OutageView> = actions.iter().filter_map(outage_of).collect();
+    let mut outages: Vec<OutageView> = actions.iter().filter_map(outage_caused_by).collect();
     outages.dedup();
-    let unplaced =
-        planned::unplaced_instances(spec, state, &outcome.assignment, |name: &str| origin(spec, Kind::Resource, name));
+    let unplaced = planned::unplaced_instances(spec, state, &outcome.assignment, |name: &str| {
+        manifest_location(spec, Kind::Resource, name)
+    });
     PlanView {
         from: Some("the state".to_owned()),
         actions,
@@ -28,7 +30,7 @@ pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     }
 }
 
-/// The fencing operations and the actions that are not blocked, in a possible order.
+/// The fencing operations and the actions that are not blocked, in an order in which they can be executed.
 fn runnable_actions(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedAction> {
     let steps: Vec<&SequencedEntry> = outcome.sequence.iter().filter(|step| !is_blocked(outcome, step)).collect();
     let position_by_entry: BTreeMap<usize, u32> =
@@ -46,7 +48,8 @@ fn runnable_actions(spec: &Spec, outcome: &TransitionOutcome) -> Vec<PlannedActi
     actions
 }
 
-/// The index of a step in `outcome.actions`. `None` for a fencing operation, because those are numbered first.
+/// The index of a step in `outcome.actions`. `None` if the step is a fencing operation. `step.entry` counts the fencing
+/// operations first, then the actions.
 fn action_index(outcome: &TransitionOutcome, step: &SequencedEntry) -> Option<usize> {
     step.entry.checked_sub(outcome.fenced.len())
 }
@@ -68,7 +71,7 @@ fn resource_action(spec: &Spec, outcome: &TransitionOutcome, index: usize) -> Pl
         from: moved_from,
         role: action.to_role,
         reason: reason_of(outcome, index).map(ToString::to_string).unwrap_or_default(),
-        at: origin(spec, Kind::Resource, resource_name(action)),
+        at: manifest_location(spec, Kind::Resource, resource_name(action)),
         takes: None,
         after: Vec::new(),
     }
@@ -82,14 +85,15 @@ fn fence_action(spec: &Spec, node: &NodeId) -> PlannedAction {
         from: None,
         role: None,
         reason: Reason::NodeLost { node: node.clone() }.to_string(),
-        at: origin(spec, Kind::Node, node.as_str()),
+        at: manifest_location(spec, Kind::Node, node.as_str()),
         takes: None,
         after: Vec::new(),
     }
 }
 
-/// Why an action is planned. The reason of its placement explains most, then why an instance of the resource waits,
-/// then the reason of its first step. `InPlace` explains nothing.
+/// Why an action is planned. Returns the first of these that exists: the reason why the instance is placed on its node,
+/// the reason why an instance of the resource waits, the reason of the action's first step. `Reason::InPlace` is
+/// skipped, because it does not explain a change.
 fn reason_of(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
     let action = &outcome.actions[index];
     let assignment = &outcome.assignment;
@@ -121,11 +125,11 @@ fn node_of(action: &TransitionAction) -> Option<&NodeId> {
     action.to.as_ref().or(action.from.as_ref())
 }
 
-fn origin(spec: &Spec, kind: Kind, name: &str) -> Option<String> {
+fn manifest_location(spec: &Spec, kind: Kind, name: &str) -> Option<String> {
     spec.origin(kind, name).map(ToString::to_string)
 }
 
-fn outage_of(action: &PlannedAction) -> Option<OutageView> {
+fn outage_caused_by(action: &PlannedAction) -> Option<OutageView> {
     if !matches!(action.impact, Impact::Restart | Impact::Move | Impact::Stop) {
         return None;
     }

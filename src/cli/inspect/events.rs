@@ -8,7 +8,7 @@ use hafen_api::client::ClientError;
 use hafen_api::types::{EventView, EventsView};
 use hafen_state::EventKind;
 
-/// The longest line accepted in a followed stream, in bytes. No event is longer.
+/// The maximum length in bytes of one line in the stream of `hafen events --follow`. Every real event is shorter.
 const MAX_LINE_BYTES: usize = 1024 * 1024;
 
 /// Show what happened, oldest first
@@ -73,7 +73,7 @@ async fn follow(client: &Client, after: Option<u64>, format: OutputFormat) -> Re
     Ok(())
 }
 
-/// Prints an event as one line, also in JSON.
+/// Prints an event as one line of text, or as one line of JSON.
 fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> {
     match format {
         OutputFormat::Text => term::print(&format_event(event)),
@@ -88,10 +88,10 @@ fn print_event(event: &EventView, format: OutputFormat) -> Result<(), CliError> 
 /// Formats an event as one line.
 pub fn format_event(event: &EventView) -> String {
     let kind = format!("{:?}", event.kind);
-    let padded = format!("{kind:<13}");
+    let padded_kind = format!("{kind:<13}");
     let kind = match event.kind {
         EventKind::Failed | EventKind::Suspected | EventKind::FenceFailed | EventKind::Alarm => {
-            term::style_error(&padded)
+            term::style_error(&padded_kind)
         }
         EventKind::FenceStarted
         | EventKind::FenceCheck
@@ -102,13 +102,13 @@ pub fn format_event(event: &EventView) -> String {
         | EventKind::Report
         | EventKind::Found
         | EventKind::Evidence
-        | EventKind::Override => term::style_warning(&padded),
+        | EventKind::Override => term::style_warning(&padded_kind),
         EventKind::Started
         | EventKind::Promoted
         | EventKind::Reloaded
         | EventKind::Joined
         | EventKind::Cleared
-        | EventKind::FenceSucceeded => term::style_success(&padded),
+        | EventKind::FenceSucceeded => term::style_success(&padded_kind),
         EventKind::Target
         | EventKind::Assigned
         | EventKind::Claimed
@@ -117,7 +117,7 @@ pub fn format_event(event: &EventView) -> String {
         | EventKind::Left
         | EventKind::Cleanup
         | EventKind::Leader
-        | EventKind::Announced => padded,
+        | EventKind::Announced => padded_kind,
     };
     format!("{} {:>6} {kind} {}\n", term::dim(&term::format_time_ms(event.at_ms)), event.index, event.text)
 }

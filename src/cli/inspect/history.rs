@@ -40,7 +40,7 @@ fn format_text(history: &HistoryView) -> String {
 }
 
 fn commit_row(commit: &HistoryCommit) -> Vec<String> {
-    let standing = match commit.standing {
+    let target_label = match commit.standing {
         Standing::Target => term::style_success("target"),
         Standing::LastGood => "last good".to_owned(),
         Standing::Past => String::new(),
@@ -53,7 +53,7 @@ fn commit_row(commit: &HistoryCommit) -> Vec<String> {
     vec![
         status::short_revision(&commit.revision).to_owned(),
         format_day(commit.time),
-        standing,
+        target_label,
         commit.author.clone(),
         signature_text.unwrap_or_default(),
         commit.subject.clone(),

@@ -8,17 +8,17 @@ use hafen_api::types::OutputView;
 
 /// Show what a resource's agent printed last on this node
 ///
-/// Only the node that ran the agent has its output. Of a group or clone it shows the member or copy
-/// that failed last.
+/// Only the node that ran the agent has its output. For a group or clone, the command shows the member or replica that
+/// failed last.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen output db
   hafen output web:1
   hafen output my-group")]
 pub struct OutputArgs {
-    /// The resource, group or clone, or one copy of a clone, such as `web:1`
+    /// The resource, group or clone, or one replica of a clone, such as `web:1`
     resource: String,
-    /// Ask this node instead
+    /// Ask this node instead of the local one
     #[arg(long)]
     node: Option<String>,
     #[command(flatten)]
@@ -48,12 +48,12 @@ fn print_text(requested_name: &str, view: &OutputView) -> Result<(), CliError> {
     Ok(())
 }
 
-/// The commands for the other members of a group, or the other instances of a clone.
-fn other_members_hint(name: &str, others: &[String]) -> Option<String> {
-    if others.is_empty() {
+/// A hint that lists the `hafen output` commands for the other members of a group, or the other replicas of a clone.
+fn other_members_hint(name: &str, other_instances: &[String]) -> Option<String> {
+    if other_instances.is_empty() {
         return None;
     }
-    let commands: Vec<String> = others.iter().map(|other| format!("`hafen output {other}`")).collect();
+    let commands: Vec<String> = other_instances.iter().map(|other| format!("`hafen output {other}`")).collect();
     Some(format!("also in {name}: {}", commands.join(", ")))
 }
 

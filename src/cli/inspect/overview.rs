@@ -1,4 +1,4 @@
-//! `hafen overview`: the first page of the console, as text.
+//! `hafen overview`: the start page of the web console, as text.
 
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -13,7 +13,7 @@ use hafen_api::types::{LossesView, MapRow, OverviewView, StepView, TimedAction};
   hafen overview --at 1342
   hafen overview --losses")]
 pub struct OverviewArgs {
-    /// Show what ran where at this entry of the last 30 days; `hafen events` lists the entries
+    /// Show what ran where at this index of the log, at most 30 days ago; `hafen events` shows the indexes
     #[arg(long, value_name = "INDEX")]
     at: Option<u64>,
     /// Show what the loss of each node, rack, link and device would do now
@@ -50,22 +50,23 @@ fn format_losses(view: LossesView) -> String {
     term::format_table(&rows)
 }
 
-/// The headline, the problems, the steps, the pending actions and the map, each as a table unless it is empty.
+/// Formats the overview as up to five tables: the headline, the problems, the suggested commands, the pending actions,
+/// and what runs where. Empty tables are left out.
 fn format_text(view: OverviewView) -> String {
-    let position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
+    let log_position = format!("entry {}, {}", view.index, term::format_time(view.at_ms));
     let sections: [Vec<Vec<String>>; 5] = [
-        vec![vec![term::bold(&view.verdict), term::dim(&position)]],
+        vec![vec![term::bold(&view.verdict), term::dim(&log_position)]],
         view.problems.into_iter().map(|problem| vec![problem.what]).collect(),
-        view.steps.into_iter().map(step_row).collect(),
+        view.steps.into_iter().map(suggested_command_row).collect(),
         view.under_way.into_iter().map(action_row).collect(),
-        view.map.rows.into_iter().map(map_row).collect(),
+        view.map.rows.into_iter().map(placement_row).collect(),
     ];
     let tables: Vec<String> =
         sections.iter().filter(|rows| !rows.is_empty()).map(|rows| term::format_table(rows)).collect();
     tables.join("\n")
 }
 
-fn step_row(step: StepView) -> Vec<String> {
+fn suggested_command_row(step: StepView) -> Vec<String> {
     match step.at {
         Some(location) => vec![step.command, format!("after mending {location}")],
         None => vec![step.command, step.result],
@@ -76,7 +77,7 @@ fn action_row(action: TimedAction) -> Vec<String> {
     vec![action.object, action.does, format!("done in {}", format_estimate(action.ends))]
 }
 
-fn map_row(row: MapRow) -> Vec<String> {
+fn placement_row(row: MapRow) -> Vec<String> {
     let mut states: Vec<String> = row.marks.iter().map(|(node, mark)| format!("{} on {node}", mark.word())).collect();
     states.extend(row.note);
     vec![row.name, row.what, states.join(", ")]

@@ -8,10 +8,11 @@ use crate::print::term;
 use hafen_api::types::{AttemptOutcome, Health, MembershipView, StatusView, TrialView, Verdict};
 use std::time::{Duration, Instant};
 
-/// If the cluster is idle for this long and not healthy, waiting longer does not help.
-const IDLE_GRACE: Duration = Duration::from_secs(10);
-/// If a resource is blocked for this long, waiting longer does not help. A shorter block may come from an old verdict.
-const BLOCKED_GRACE: Duration = Duration::from_secs(5);
+/// `hafen wait` fails if the cluster has been idle but unhealthy for this long, because waiting longer does not help.
+const IDLE_GRACE_PERIOD: Duration = Duration::from_secs(10);
+/// `hafen wait` fails if a resource has been blocked for this long. It does not fail at once, because the status may
+/// still show an outdated planner result.
+const BLOCKED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Wait until the cluster runs what the manifests ask for
 #[derive(Debug, clap::Args)]
@@ -52,35 +53,39 @@ pub async fn run(args: &WaitArgs, context: &CliContext) -> Result<Exit, CliError
     let client = context.client()?;
     let deadline = Instant::now() + args.timeout;
     let mut printer = ProgressPrinter::default();
-    let mut blocked_timer = GraceTimer::new(BLOCKED_GRACE);
-    let mut idle_timer = GraceTimer::new(IDLE_GRACE);
+    let mut blocked_timer = GraceTimer::new(BLOCKED_GRACE_PERIOD);
+    let mut idle_timer = GraceTimer::new(IDLE_GRACE_PERIOD);
     loop {
         let response = client.get::<StatusView>("/v1/status", &[]).await.map_err(CliError::from);
-        let pending = match &response {
+        let pending_reason = match &response {
             Ok(status) => {
                 if let Some(reason) = rollback_reason(status, revision) {
                     return Err(CliError::new(CliErrorKind::Failed, reason).hint("fix or revert it with a new commit"));
                 }
-                let Some(pending) = unmet_condition(status, &args.conditions, revision) else { return Ok(Exit::Ok) };
-                pending
+                let Some(pending_reason) = unmet_condition(status, &args.conditions, revision) else {
+                    return Ok(Exit::Ok);
+                };
+                pending_reason
             }
             // The daemon may still be starting, so keep waiting after an error.
             Err(error) => error.message.clone(),
         };
-        printer.print(&pending);
+        printer.print(&pending_reason);
         if blocked_timer.has_expired(response.as_ref().is_ok_and(is_blocked)) {
-            return Err(CliError::new(CliErrorKind::Failed, pending).hint("`hafen status` shows all of it"));
+            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint("`hafen status` shows all of it"));
         }
         if idle_timer.has_expired(response.as_ref().is_ok_and(|status| is_idle(status, revision))) {
-            return Err(CliError::new(CliErrorKind::Failed, pending).hint(
+            return Err(CliError::new(CliErrorKind::Failed, pending_reason).hint(
                 "everything runs, and the rest needs an operator; `hafen wait --for synced` does not wait for it",
             ));
         }
         if Instant::now() >= deadline {
             return Err(match response {
                 Err(error) => error,
-                Ok(status) if status.health == Health::NoQuorum => CliError::new(CliErrorKind::NoQuorum, pending),
-                Ok(_) => timeout_error(args.timeout, &pending),
+                Ok(status) if status.health == Health::NoQuorum => {
+                    CliError::new(CliErrorKind::NoQuorum, pending_reason)
+                }
+                Ok(_) => timeout_error(args.timeout, &pending_reason),
             });
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -91,8 +96,8 @@ fn is_commit_id(revision: &str) -> bool {
     !revision.is_empty() && revision.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Whether nothing will change by itself: everything runs where it should for this commit, no node is lost or joining,
-/// and no fencing attempt is open.
+/// Whether the cluster will not change without an operator. That is so if everything runs where it should for this
+/// commit, no node is lost or joining, all links are up, and no fencing attempt is in progress.
 fn is_idle(status: &StatusView, revision: Option<&str>) -> bool {
     unmet_condition(status, &[WaitCondition::Synced], revision).is_none()
         && status.fencing.iter().all(|attempt| attempt.outcome != AttemptOutcome::Open)
@@ -107,33 +112,34 @@ fn is_blocked(status: &StatusView) -> bool {
     status.resources.iter().any(|row| row.verdict.verdict == Verdict::Blocked)
 }
 
-/// Why the cluster rolled back from this commit. None if it did not, or if the commit has become the target again.
+/// Why the cluster rolled back from this commit. `None` if there was no rollback, or if the commit has become the
+/// target again.
 fn rollback_reason(status: &StatusView, revision: Option<&str>) -> Option<String> {
-    let prefix = revision?;
-    let held = status.rollout.held.iter().find(|held| held.revision.starts_with(prefix))?;
+    let revision_prefix = revision?;
+    let held = status.rollout.held.iter().find(|held| held.revision.starts_with(revision_prefix))?;
     if status.target.as_ref().is_some_and(|target| target.revision == held.revision) {
         return None;
     }
     Some(format!("the cluster returned from {}: {}", short_revision(&held.revision), held.why))
 }
 
-/// What is still missing. None if all conditions hold.
-fn unmet_condition(status: &StatusView, conditions: &[WaitCondition], revision: Option<&str>) -> Option<String> {
+/// Describes the first condition that is not met yet. `None` if all conditions hold.
+fn unmet_condition(status: &StatusView, wait_conditions: &[WaitCondition], revision: Option<&str>) -> Option<String> {
     if status.health == Health::NoQuorum || is_blocked(status) {
         return Some(status.summary.clone());
     }
     let Some(target) = &status.target else { return Some("no manifests were pushed yet".to_owned()) };
-    if revision.is_some_and(|prefix| !target.revision.starts_with(prefix)) {
+    if revision.is_some_and(|revision_prefix| !target.revision.starts_with(revision_prefix)) {
         return Some(format!("the target is still {}", short_revision(&target.revision)));
     }
-    conditions.iter().find_map(|condition| condition.why_unmet(status))
+    wait_conditions.iter().find_map(|condition| condition.why_unmet(status))
 }
 
 impl WaitCondition {
-    /// None if the condition holds.
+    /// Describes why this condition is not met yet. `None` if it holds.
     fn why_unmet(self, status: &StatusView) -> Option<String> {
         match self {
-            Self::Synced => describe_unheard_node(status).or_else(|| describe_unsettled(status)),
+            Self::Synced => describe_silent_node(status).or_else(|| describe_pending_changes(status)),
             Self::Healthy if status.health == Health::Healthy => None,
             Self::Healthy => Some(status.summary.clone()),
             Self::Confirmed => match status.rollout.trial {
@@ -145,8 +151,9 @@ impl WaitCondition {
     }
 }
 
-/// Names a node that should be online, but is not heard by the answering node. It may be dead, and its services too.
-fn describe_unheard_node(status: &StatusView) -> Option<String> {
+/// Describes a node that should be online, but whose heartbeats do not reach the node that reports the status. The
+/// silent node may be dead, and its services with it.
+fn describe_silent_node(status: &StatusView) -> Option<String> {
     let node = status.nodes.iter().find(|node| {
         matches!(node.membership, MembershipView::Joining | MembershipView::Online) && !node.is_heard(&status.node)
     })?;
@@ -159,14 +166,14 @@ fn describe_unheard_node(status: &StatusView) -> Option<String> {
     Some(message)
 }
 
-/// Lists the instances that are not as desired yet, and the first of the pending files.
-fn describe_unsettled(status: &StatusView) -> Option<String> {
-    let mut unsettled = Vec::new();
+/// Lists the instances that are not as desired yet, and the first configuration file that is not up to date yet.
+fn describe_pending_changes(status: &StatusView) -> Option<String> {
+    let mut pending_changes = Vec::new();
     for row in status.resources.iter().filter(|row| !row.is_settled()) {
-        unsettled.push(format!("{} ({})", row.instance, row.verdict.reason));
+        pending_changes.push(format!("{} ({})", row.instance, row.verdict.reason));
     }
-    unsettled.extend(status.pending_files.first().cloned());
-    if unsettled.is_empty() { None } else { Some(unsettled.join(", ")) }
+    pending_changes.extend(status.pending_files.first().cloned());
+    if pending_changes.is_empty() { None } else { Some(pending_changes.join(", ")) }
 }
 
 #[cfg(test)]

@@ -1,9 +1,10 @@
 //! `hafen why`: explains where a resource runs, or what led to an event.
 //!
-//! Input → output: a resource, and the running cluster, manifests with a State document, or a CIB → every part of its
-//! scores on stdout. Or the index of an event → what led to it. If a daemon answers, each line of a manifest is shown
-//! with the commit that last changed it. Exit codes: 0 as desired (or the event is known); 1 not as desired; 2 a file
-//! cannot be read; 105 no such resource or event.
+//! Input → output: a resource and a cluster → every contribution to the resource's placement scores, on stdout. The
+//! cluster is the running one, or is read from a State document or a CIB. Given the index of an event instead, the
+//! command prints the causes of that event. If the daemon is asked, each manifest line is shown with the commit that
+//! last changed it. Exit codes: 0 as desired (or the event is known); 1 not as desired; 2 a file cannot be read; 105 no
+//! such resource or event.
 
 use super::events::format_event;
 use super::history::format_day;
@@ -39,12 +40,12 @@ pub struct WhyArgs {
     /// The resource, group or clone, or the absolute path of a rendered file
     #[arg(required_unless_present = "event")]
     resource: Option<String>,
-    /// With `--state`: a folder of manifests, or one file
+    /// With `--state`: a directory of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
     offline: OfflineArgs,
-    /// Explain why it does not run on this node
+    /// Explain why the resource does not run on this node
     #[arg(long, value_name = "NODE")]
     not: Option<String>,
     /// Explain what led to the event with this index; `hafen events` shows the index
@@ -88,19 +89,19 @@ async fn explain_file(args: &WhyArgs, path: &str, context: &CliContext) -> Resul
     let view: FileWhyView = context.client()?.get(&format!("/v1/files/{}/why", escape(path)), &[]).await?;
     match args.format.output {
         OutputFormat::Json => term::print_json(&view)?,
-        OutputFormat::Text => term::print(&format_file_owners(&view))?,
+        OutputFormat::Text => term::print(&format_file_sets(&view))?,
     }
     Ok(if view.as_desired { Exit::Ok } else { Exit::No })
 }
 
-/// Computes the answer for a resource without a daemon.
+/// Explains the placement of a resource locally, without a daemon.
 fn explain_offline(args: &WhyArgs, resource: &str, spec: &Spec, state: &State) -> Result<WhyView, CliError> {
     let excluded_node = args.not.as_deref().map(NodeId::new);
     let graph = plan::order(spec, state);
     Ok(verdicts::why_view(spec, state, &graph, &ResourceId::new(resource), excluded_node.as_ref(), &|| true)?)
 }
 
-/// One paragraph per instance: where it runs, why, and the scores behind that.
+/// One paragraph per instance: where it runs, why, and the placement scores of the nodes.
 pub fn format_text(view: &WhyView) -> String {
     let commits = CommitsByLocation::new(&view.commits);
     let paragraphs: Vec<String> = view.instances.iter().map(|instance| format_instance(instance, &commits)).collect();
@@ -117,7 +118,8 @@ pub fn format_text(view: &WhyView) -> String {
 /// What led to an event, beginning with the nearest cause.
 pub fn format_event_causes(view: &EventWhyView) -> String {
     let commits = CommitsByLocation::new(&view.commits);
-    let chains: Vec<String> = view.stories.iter().map(|links| format_cause_chain(links, &commits)).collect();
+    let chains: Vec<String> =
+        view.stories.iter().map(|cause_chain| format_cause_chain(cause_chain, &commits)).collect();
     let mut text = chains.join("\n");
     if view.manifests_changed_since {
         text += "  the manifests have changed since: line numbers refer to the current ones\n";
@@ -126,7 +128,7 @@ pub fn format_event_causes(view: &EventWhyView) -> String {
 }
 
 /// One paragraph for each file set that contains the file: its origin, and its status on each node.
-fn format_file_owners(view: &FileWhyView) -> String {
+fn format_file_sets(view: &FileWhyView) -> String {
     let commit = short_revision(&view.revision);
     let mut text = String::new();
     for owner in &view.owners {
@@ -137,7 +139,8 @@ fn format_file_owners(view: &FileWhyView) -> String {
     text
 }
 
-/// The commits that an answer refers to, by a location in the manifests or by an abbreviated revision.
+/// The commits that an explanation mentions. The key is a manifest location such as `db.yaml:4:9`, or an abbreviated
+/// revision.
 struct CommitsByLocation<'a>(BTreeMap<&'a str, &'a LineCommit>);
 
 impl<'a> CommitsByLocation<'a> {
@@ -159,10 +162,11 @@ fn format_commit(commit: &LineCommit) -> String {
     text.trim_end().to_owned()
 }
 
-/// An event and its causes, each followed by the manifest or the commit behind it.
-fn format_cause_chain(links: &[ChainLink], commits: &CommitsByLocation<'_>) -> String {
+/// Formats an event and its chain of causes. Below each event stands the manifest line or the commit that caused it, if
+/// one is known.
+fn format_cause_chain(cause_chain: &[ChainLink], commits: &CommitsByLocation<'_>) -> String {
     let mut text = String::new();
-    for (position, link) in links.iter().enumerate() {
+    for (position, link) in cause_chain.iter().enumerate() {
         if position > 0 {
             text += if link.likely { "  likely because  " } else { "  because  " };
         }
@@ -184,7 +188,7 @@ fn annotation_line(text: &str) -> String {
     format!("           {}\n", term::dim(text))
 }
 
-/// The changes that together would move the resource to the requested node.
+/// Formats one set of changes that would move the resource to the node of `--not`.
 fn format_alternative(alternative: &Otherwise, commits: &CommitsByLocation<'_>) -> String {
     let mut changes = Vec::new();
     for change in &alternative.changes {
@@ -198,16 +202,16 @@ fn format_alternative(alternative: &Otherwise, commits: &CommitsByLocation<'_>) 
 }
 
 fn format_instance(instance: &WhyInstance, commits: &CommitsByLocation<'_>) -> String {
-    let current = match instance.runs_on.as_slice() {
+    let current_placement = match instance.runs_on.as_slice() {
         [] => "runs nowhere".to_owned(),
         nodes => format!("runs on {}", nodes.join(", ")),
     };
-    let desired = match (&instance.assigned_to, instance.role) {
+    let desired_placement = match (&instance.assigned_to, instance.role) {
         (Some(node), Some(role)) => format!("is to be {role} on {node}"),
         (Some(node), None) => format!("is to be on {node}"),
         (None, _) => "is to be nowhere".to_owned(),
     };
-    let mut text = format!("{} {current}, {desired}\n", term::bold(&instance.instance));
+    let mut text = format!("{} {current_placement}, {desired_placement}\n", term::bold(&instance.instance));
     text += &format!("  {}: {}", verdict_label(instance.verdict.verdict), instance.verdict.reason);
     if let Some(location) = &instance.verdict.at {
         text += &format!(" ({})", commits.with_commit(location));

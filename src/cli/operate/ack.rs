@@ -1,6 +1,6 @@
 //! `hafen ack`: acknowledges alarms.
 
-use super::request::{OneShotArgs, run_operation};
+use super::request::{ImmediateOperationArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -22,7 +22,7 @@ pub struct AckArgs {
     #[arg(long)]
     all: bool,
     #[command(flatten)]
-    one_shot: OneShotArgs,
+    one_shot: ImmediateOperationArgs,
 }
 
 pub async fn run(args: &AckArgs, context: &CliContext) -> Result<Exit, CliError> {

@@ -1,11 +1,11 @@
 //! `hafen cleanup`: forgets failures, so that the cluster tries again.
 
-use super::request::{OneShotArgs, run_operation};
+use super::request::{ImmediateOperationArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Forget failures, so that the cluster tries again what they ban or block
+/// Forget failures, so that the cluster retries the resources that they banned or blocked
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen cleanup db
@@ -22,7 +22,7 @@ pub struct CleanupArgs {
     #[arg(long, conflicts_with = "resource")]
     all: bool,
     #[command(flatten)]
-    one_shot: OneShotArgs,
+    one_shot: ImmediateOperationArgs,
 }
 
 pub async fn run(args: &CleanupArgs, context: &CliContext) -> Result<Exit, CliError> {

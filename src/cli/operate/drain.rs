@@ -1,6 +1,6 @@
 //! `hafen drain` and `hafen undrain`: empty a node for maintenance, and use it again.
 
-use super::request::{OneShotArgs, OperationOptions, OverrideArgs, WaitOptions, run_operation};
+use super::request::{ImmediateOperationArgs, OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use crate::print::term;
@@ -9,7 +9,7 @@ use hafen_state::{EventKind, OverrideKind, OverrideScope};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// How long one guest may take to return: the usual time-out of a live migration.
+/// How long `hafen undrain --return` waits for one guest to move back. This is the usual timeout of a live migration.
 const GUEST_RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 
 /// Move everything away from a node, before maintenance on it
@@ -25,13 +25,14 @@ const GUEST_RETURN_TIMEOUT: Duration = Duration::from_secs(30 * 60);
 pub struct DrainArgs {
     /// The node to empty
     node: String,
-    /// Drain even if it stops resources that no other node can run now, or if some cannot be stopped and stay
+    /// Drain even if resources must stop because no other node can run them, or if some cannot be stopped and stay on
+    /// the node
     #[arg(long)]
     force: bool,
     #[command(flatten)]
     override_args: OverrideArgs,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 /// Let a drained node run resources again
@@ -42,11 +43,11 @@ pub struct DrainArgs {
 pub struct UndrainArgs {
     /// The drained node
     node: String,
-    /// Move the guests back that left it during the drain, one after the other
+    /// Move back the guests that left the node during the drain, one at a time
     #[arg(long = "return")]
     return_guests: bool,
     #[command(flatten)]
-    one_shot: OneShotArgs,
+    one_shot: ImmediateOperationArgs,
 }
 
 pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliError> {
@@ -58,7 +59,8 @@ pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliEr
 pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let node = &args.node;
     let options = args.one_shot.options();
-    // The status says when the drain began, so the guests must be found before it ends.
+    // Find the guests before ending the drain. The search needs the start time of the drain, which then disappears from
+    // the status.
     let guests = if args.return_guests { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
     run_operation(context, Operation::Undrain { node: node.clone() }, options).await?;
     for resource in guests {
@@ -72,20 +74,21 @@ pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, C
     Ok(Exit::Ok)
 }
 
-/// The running guests that have stopped on a node since its drain began, except those that have an override.
+/// The guests that the drain moved away from `node`: they stopped there after the drain began, and are running now.
+/// Guests with an override of their own are excluded.
 async fn guests_moved_by_drain(context: &CliContext, node: &str) -> Result<BTreeSet<String>, CliError> {
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
     let EventsView { events, .. } = client.get("/v1/events", &[("limit", u32::MAX.to_string())]).await?;
     let scope = OverrideScope::Node(node.into());
-    let drain = status
+    let drain_override = status
         .overrides
         .iter()
         .find(|override_| override_.has_scope(&scope) && override_.has_kind(&OverrideKind::Drain));
     let mut guests = BTreeSet::new();
-    let Some(drain) = drain else { return Ok(guests) };
+    let Some(drain_override) = drain_override else { return Ok(guests) };
     for event in events {
-        if event.at_ms >= drain.since_ms
+        if event.at_ms >= drain_override.since_ms
             && event.kind == EventKind::Stopped
             && event.node.as_deref() == Some(node)
             && let Some(name) = event.instance

@@ -12,8 +12,9 @@ use std::time::{Duration, Instant};
 
 /// How often to ask for the status. This is cheap: the daemon answers from memory over a local socket.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// If a service has no node for this long, waiting longer does not help. A shorter time may come from an old verdict.
-const UNPLACED_GRACE: Duration = Duration::from_secs(5);
+/// The wait fails if a service has had no node to run on for this long. It does not fail at once, because the status
+/// may still show an outdated planner result.
+const UNPLACED_GRACE_PERIOD: Duration = Duration::from_secs(5);
 
 /// Waits until a status shows that a condition holds.
 pub struct EffectWaiter<'a> {
@@ -29,17 +30,17 @@ impl<'a> EffectWaiter<'a> {
         Self { client, condition, index: 0, pending_move: None }
     }
 
-    /// Waits for the effect of the operation that got this response.
+    /// Creates a waiter for the effect of an operation, from the daemon's response to that operation.
     pub fn for_response(client: &'a Client, response: &'a OperationView) -> Self {
         Self::new(client, &response.wait_for).since_index(response.index.unwrap_or(0))
     }
 
-    /// Ignores statuses from before this entry of the log.
+    /// Makes the waiter ignore each status until the node has applied the log up to `index`.
     pub fn since_index(self, index: u64) -> Self {
         Self { index, ..self }
     }
 
-    /// If the operation is a move, fails as soon as the cluster has given it up.
+    /// If `operation` is a move or a ban, makes the wait fail as soon as the cluster abandons the move.
     pub fn watch_move(self, operation: &'a Operation) -> Self {
         Self { pending_move: PendingMove::of(operation), ..self }
     }
@@ -48,7 +49,7 @@ impl<'a> EffectWaiter<'a> {
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
         let deadline = Instant::now() + timeout;
         let mut printer = ProgressPrinter::default();
-        let mut unplaced_timer = GraceTimer::new(UNPLACED_GRACE);
+        let mut unplaced_timer = GraceTimer::new(UNPLACED_GRACE_PERIOD);
         loop {
             let status: StatusView = self.client.get("/v1/status", &[]).await?;
             let pending = match self.progress(&status).await? {
@@ -73,26 +74,27 @@ impl<'a> EffectWaiter<'a> {
         }
     }
 
-    /// Evaluates one status. Fails if it shows that the move has failed.
+    /// Checks the awaited condition against one status. Fails if the status shows that the watched move has failed.
     async fn progress(&self, status: &StatusView) -> Result<Progress, CliError> {
         if status.index < self.index {
             return Ok(Progress::Missing("this node has not applied it yet".to_owned()));
         }
         let progress = self.condition.progress(status);
-        // Report a failed move only after all of its instances run again.
+        // Report a failed move only after all instances of the resource run again, so that the error can say where they
+        // run.
         if progress != Progress::Reached
             && let Some(pending_move) = &self.pending_move
             && pending_move.has_ended(status)
             && self.condition.missed_by(status)
         {
             let events: EventsView = self.client.get("/v1/events", &[("after", self.index.to_string())]).await?;
-            return Err(pending_move.failure_error(self.condition, status, &events));
+            return Err(pending_move.failed_move_error(self.condition, status, &events));
         }
         Ok(progress)
     }
 }
 
-/// The error for an operation that is still under way. `pending` says what is missing.
+/// The error for an operation that did not finish within `timeout`. `pending` says what is still missing.
 pub fn timeout_error(timeout: Duration, pending: &str) -> CliError {
     let timeout_text = hafen_model::duration::format(timeout);
     CliError::new(CliErrorKind::TimedOut, format!("not done after {timeout_text}: {pending}"))
@@ -116,22 +118,22 @@ impl ProgressPrinter {
 
 /// Measures for how long a polled condition has held without a break.
 pub struct GraceTimer {
-    grace: Duration,
-    since: Option<Instant>,
+    grace_period: Duration,
+    holds_since: Option<Instant>,
 }
 
 impl GraceTimer {
-    pub fn new(grace: Duration) -> Self {
-        Self { grace, since: None }
+    pub fn new(grace_period: Duration) -> Self {
+        Self { grace_period, holds_since: None }
     }
 
     /// Records whether the condition holds now, and returns whether it has held for the whole grace period.
-    pub fn has_expired(&mut self, holds: bool) -> bool {
-        if !holds {
-            self.since = None;
+    pub fn has_expired(&mut self, condition_holds: bool) -> bool {
+        if !condition_holds {
+            self.holds_since = None;
             return false;
         }
-        self.since.get_or_insert_with(Instant::now).elapsed() >= self.grace
+        self.holds_since.get_or_insert_with(Instant::now).elapsed() >= self.grace_period
     }
 }
 
@@ -142,7 +144,7 @@ struct PendingMove<'a> {
 }
 
 impl<'a> PendingMove<'a> {
-    /// None if the operation is neither a move nor a ban.
+    /// The override that `operation` creates. `None` if the operation is neither a move nor a ban.
     fn of(operation: &'a Operation) -> Option<Self> {
         match operation {
             Operation::Move { resource, to } => {
@@ -161,7 +163,7 @@ impl<'a> PendingMove<'a> {
     }
 
     /// The error for a move that failed: why, and where the resource runs instead.
-    fn failure_error(&self, condition: &WaitFor, status: &StatusView, events: &EventsView) -> CliError {
+    fn failed_move_error(&self, condition: &WaitFor, status: &StatusView, events: &EventsView) -> CliError {
         let resource = self.resource;
         let (WaitFor::RunsOn { instances, .. }
         | WaitFor::PromotedOn { instances, .. }
@@ -170,10 +172,10 @@ impl<'a> PendingMove<'a> {
             let message = format!("{resource}: {} was withdrawn", compat::override_label(&self.kind));
             return CliError::new(CliErrorKind::Failed, message);
         };
-        let failure = events.events.iter().find(|event| {
+        let failure_event = events.events.iter().find(|event| {
             event.kind == EventKind::Failed && event.instance.as_ref().is_some_and(|name| instances.contains(name))
         });
-        let reason = match failure {
+        let reason = match failure_event {
             Some(event) => event.text.trim_end_matches([':', ' ']),
             None => "it was withdrawn",
         };

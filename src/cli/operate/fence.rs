@@ -2,7 +2,7 @@
 //! watchdog.
 
 use super::effect::EffectWaiter;
-use super::request::WaitOptions;
+use super::request::WaitForEffectArgs;
 use crate::error::{CliError, Exit};
 use crate::print::term;
 use crate::{CliContext, OutputFormat, OutputFormatArgs};
@@ -48,10 +48,10 @@ enum FenceSubcommand {
     /// Waits until the node is proven off, and then until it is back with a new boot. Makes one attempt with one
     /// fencing level. If the attempt fails, the node stays on.
     Test(FenceTestArgs),
-    /// Check now whether this node could use the fencing devices of the others
+    /// Check now whether this node can use the fencing devices of the other nodes
     ///
-    /// Asks each device for the power of its node, and switches nothing. Every node does this by the clock; run it after
-    /// you have mended a device. Exits with 1 if a device cannot be used, and with 2 if one did not answer.
+    /// Asks each device for the power state of its node, and switches nothing. Every node does this periodically; run
+    /// it after you have repaired a device. Exits with 1 if a device cannot be used, and with 2 if one did not answer.
     Check {
         /// Only the devices of this node; default: those of all other nodes
         node: Option<String>,
@@ -84,7 +84,7 @@ enum FenceSubcommand {
     Trust(FenceTrustArgs),
     /// Confirm that a node is off, when no device can prove it
     ///
-    /// The cluster starts everything that the node ran on other nodes. If the node is not off, services run twice and
+    /// The cluster then starts the services of the node on other nodes. If the node is not off, services run twice and
     /// data is lost.
     Confirm(FenceConfirmArgs),
 }
@@ -101,7 +101,7 @@ struct FenceNodeArgs {
     #[arg(long)]
     yes: bool,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 #[derive(Debug, clap::Args)]
@@ -120,7 +120,7 @@ struct FenceTrustArgs {
     /// Only this fencing level of the node, from 1; default: all
     #[arg(long, value_name = "N")]
     level: Option<u32>,
-    /// How you know that they work
+    /// How you know that the fencing devices work
     #[arg(long, value_name = "TEXT")]
     reason: String,
 }
@@ -154,7 +154,8 @@ pub async fn run(args: &FenceCommandArgs, context: &CliContext) -> Result<Exit, 
     }
 }
 
-/// Sends a request that is complete as soon as it is accepted: there is no attempt to wait for.
+/// Sends a request such as cancel, arm, disarm or trust. These start no fencing attempt, so there is nothing to wait
+/// for.
 async fn send_request(
     node: &str,
     kind: FenceKind,
@@ -178,7 +179,7 @@ async fn check_devices(
         OutputFormat::Json => term::print_json(&view)?,
         OutputFormat::Text => term::print(&format_device_check(&view))?,
     }
-    Ok(exit_for_devices(&view.devices))
+    Ok(exit_code_for_devices(&view.devices))
 }
 
 fn format_device_check(view: &FenceCheckView) -> String {
@@ -198,8 +199,9 @@ fn device_row(device: &DeviceAnswerView) -> Vec<String> {
     vec![device.device.clone(), format!("of {}", device.node), result]
 }
 
-/// An unusable device takes precedence over one whose state is unknown.
-fn exit_for_devices(devices: &[DeviceAnswerView]) -> Exit {
+/// The exit code of `hafen fence check`: 1 if a device is unusable, otherwise 2 if the state of a device is unknown,
+/// otherwise 0.
+fn exit_code_for_devices(devices: &[DeviceAnswerView]) -> Exit {
     if devices.iter().any(|device| device.answer == DeviceAnswerState::Unusable) {
         Exit::No
     } else if devices.iter().any(|device| device.answer == DeviceAnswerState::Unknown) {
@@ -219,7 +221,7 @@ async fn fence_node(
     let node = args.node.clone().ok_or_else(|| CliError::usage("name the node"))?;
     let client = context.client()?;
     let status: StatusView = client.get("/v1/status", &[]).await?;
-    let boot = boot_of(&status, &node);
+    let boot = boot_id_of(&status, &node);
     let is_off = find_node(&status, &node).is_some_and(|view| view.membership == MembershipView::Fenced);
     if kind == FenceKind::Fence && is_off {
         term::print_stderr(&format!("{node} is off already{}: nothing was done", boot_suffix(boot.as_deref())));
@@ -241,14 +243,14 @@ async fn fence_node(
     if kind == FenceKind::Test
         && let Some(boot) = boot
     {
-        wait_until_back(&client, attempt, node, boot, timeout.saturating_sub(started_at.elapsed())).await?;
+        wait_until_rebooted(&client, attempt, node, boot, timeout.saturating_sub(started_at.elapsed())).await?;
     }
     Ok(Exit::Ok)
 }
 
 /// Shows what the node runs according to `status`, and asks the operator to confirm that it is to be powered off.
 async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Result<(), CliError> {
-    let boot = boot_of(status, node);
+    let boot = boot_id_of(status, node);
     term::print_stderr(&format!(
         "{}{} will be powered off; {}",
         term::bold(node),
@@ -256,19 +258,20 @@ async fn confirm_fencing(client: &Client, status: &StatusView, node: &str) -> Re
         describe_workload(status, node)
     ));
     confirm_node_name(node)?;
-    // The node may have booted while the operator was typing. Compare the boots here, because an older daemon ignores
-    // the boot in the request.
-    let current_boot = boot_of(&client.get("/v1/status", &[]).await?, node);
-    if current_boot != boot {
+    // The node may have rebooted while the operator was typing. Compare the boot ids here, because an older daemon
+    // ignores the boot id in the request.
+    let current_boot_id = boot_id_of(&client.get("/v1/status", &[]).await?, node);
+    if current_boot_id != boot {
         let message =
-            format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot.as_deref()));
+            format!("{node} has booted since you looked{}: nothing was done", boot_suffix(current_boot_id.as_deref()));
         return Err(CliError::usage(message).hint("look again: `hafen status`"));
     }
     Ok(())
 }
 
-/// Waits until a tested node is back with a new boot. Returns at once if its policy leaves it switched off.
-async fn wait_until_back(
+/// Waits until a tested node is back with a new boot. Returns at once if the fencing policy leaves the node switched
+/// off.
+async fn wait_until_rebooted(
     client: &Client,
     attempt: u64,
     node: String,
@@ -296,8 +299,9 @@ async fn confirm_off(args: &FenceConfirmArgs, context: &CliContext) -> Result<Ex
     let mut boot = None;
     if !args.yes {
         let status: StatusView = client.get("/v1/status", &[]).await?;
-        // The operator confirms the boot that was shown, not one that joined while the operator was typing.
-        boot = boot_of(&status, &args.node);
+        // Send the boot id that the prompt shows. If the node reboots while the operator is typing, the confirmation
+        // must not apply to the new boot.
+        boot = boot_id_of(&status, &args.node);
         let boot_text = boot_suffix(boot.as_deref());
         term::print_stderr(&format!(
             "You state that {}{boot_text} is powered off; {}.\nIf it is not, its services run twice and data is lost.",
@@ -323,11 +327,11 @@ fn find_node<'a>(status: &'a StatusView, name: &str) -> Option<&'a NodeView> {
     status.nodes.iter().find(|node| node.name == name)
 }
 
-fn boot_of(status: &StatusView, node: &str) -> Option<String> {
+fn boot_id_of(status: &StatusView, node: &str) -> Option<String> {
     find_node(status, node)?.boot.clone()
 }
 
-/// Names a boot after the name of its node. Empty if the node never joined.
+/// Formats ` (boot ID)`, to append to a node name. Empty if the node never joined the cluster and so has no boot id.
 fn boot_suffix(boot: Option<&str>) -> String {
     boot.map(|boot| format!(" (boot {boot})")).unwrap_or_default()
 }
@@ -365,7 +369,7 @@ mod tests {
         let broken = device_answer("ipmi-n2", DeviceAnswerState::Unusable, Some("wrong password"));
         let silent = device_answer("ipmi", DeviceAnswerState::Unknown, Some("it has not answered yet"));
         let exits = [vec![usable.clone()], vec![usable.clone(), silent.clone()], vec![silent, broken.clone()]];
-        assert_eq!(exits.map(|devices| exit_for_devices(&devices)), [Exit::Ok, Exit::CouldNotTell, Exit::No]);
+        assert_eq!(exits.map(|devices| exit_code_for_devices(&devices)), [Exit::Ok, Exit::CouldNotTell, Exit::No]);
         let (api_version, kind) = Default::default();
         let view = FenceCheckView { api_version, kind, node: "n1".into(), devices: vec![usable, broken] };
         assert_eq!(

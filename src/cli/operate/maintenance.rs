@@ -1,4 +1,4 @@
-//! `hafen maintenance`: makes the cluster start, stop and move nothing.
+//! `hafen maintenance`: keeps the cluster from starting, stopping or moving services.
 
 use super::request::{OverrideArgs, run_operation};
 use crate::CliContext;

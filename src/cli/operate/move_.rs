@@ -1,14 +1,15 @@
 //! `hafen move`: moves a resource to another node.
 
-use super::request::{OperationOptions, OverrideArgs, WaitOptions, run_operation};
+use super::request::{OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
 /// Move a resource, group or clone to another node
 ///
-/// Waits until it runs there. If that node cannot run it now, the move is refused (exit code 107) with a hint what
-/// would help. With `--until` the resource stays there until that time. Otherwise only its stickiness keeps it there.
+/// Waits until it runs there. If that node cannot run it now, the move is refused (exit code 107) with a hint on how to
+/// make it possible. With `--until` the resource stays there until that time. Otherwise only its stickiness keeps it
+/// there.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen move db --to n2 --reason 'balance'
@@ -25,7 +26,7 @@ pub struct MoveArgs {
     #[command(flatten)]
     override_args: OverrideArgs,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 #[derive(Debug, clap::Args)]

@@ -1,15 +1,15 @@
 //! `hafen promote` and `hafen rejoin`: an operator's decisions about replicas that do not have the same data.
 
-use super::request::{OneShotArgs, OperationOptions, WaitOptions, run_operation};
+use super::request::{ImmediateOperationArgs, OperationOptions, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
-/// Promote a replica, also if it lacks writes
+/// Promote a replica, even if it lacks writes
 ///
 /// For a clone with `promoteIf`. If the replica is in sync, this is a planned change of roles, as with `hafen move`.
-/// Otherwise it is refused (exit code 107) unless you accept the loss, and it says since when writes may be lost. The
-/// previous primary then keeps its data, and stays stopped until `hafen rejoin`.
+/// Otherwise the command says since when writes may be lost, and refuses (exit code 107) unless you pass
+/// `--accept-loss`. The previous primary then keeps its data, and stays stopped until `hafen rejoin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen promote db-pair --on n2 --accept-loss --dry-run
@@ -20,19 +20,19 @@ pub struct PromoteArgs {
     /// The node of the replica
     #[arg(long, value_name = "NODE")]
     on: String,
-    /// Promote it although it may lack writes
+    /// Promote the replica although it may lack writes
     #[arg(long)]
     accept_loss: bool,
     #[command(flatten)]
-    one_shot: OneShotArgs,
+    one_shot: ImmediateOperationArgs,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
-/// Let a previous primary rejoin after a loss was accepted
+/// Let a previous primary rejoin after a promotion that lost writes
 ///
 /// After `hafen promote --accept-loss`, the previous primary may have writes that no other replica has. Save them
-/// first: its `rejoin` drops them.
+/// first: rejoining discards them.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen rejoin db-pair --on n1 --dry-run
@@ -44,7 +44,7 @@ pub struct RejoinArgs {
     #[arg(long, value_name = "NODE")]
     on: String,
     #[command(flatten)]
-    one_shot: OneShotArgs,
+    one_shot: ImmediateOperationArgs,
 }
 
 pub async fn promote(args: &PromoteArgs, context: &CliContext) -> Result<Exit, CliError> {

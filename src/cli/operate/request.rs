@@ -12,13 +12,14 @@ use crate::print::term;
 use hafen_api::types::{OperateRequest, Operation, OperationView, PlanView};
 use std::time::Duration;
 
-/// The options for an operation that lasts until it is ended or expires.
+/// The options for an operation that creates an override, such as a drain. The override lasts until it is cleared or
+/// expires.
 #[derive(Debug, clap::Args)]
 pub struct OverrideArgs {
     /// Your reason, shown in the status
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     pub reason: String,
-    /// When it ends by itself: `10m`, `18:30`, `2026-05-01T12:00`
+    /// When the override expires: `10m`, `18:30`, `2026-05-01T12:00`
     #[arg(long, value_name = "TIME")]
     until: Option<String>,
     /// Show what would happen, but do nothing
@@ -39,7 +40,7 @@ impl OverrideArgs {
 
 /// The options for an operation that takes effect at once.
 #[derive(Debug, clap::Args)]
-pub struct OneShotArgs {
+pub struct ImmediateOperationArgs {
     /// Your reason, shown with the event
     #[arg(long, default_value = "", hide_default_value = true, value_name = "TEXT")]
     reason: String,
@@ -48,7 +49,7 @@ pub struct OneShotArgs {
     dry_run: bool,
 }
 
-impl OneShotArgs {
+impl ImmediateOperationArgs {
     pub fn options(&self) -> OperationOptions<'_> {
         OperationOptions { reason: &self.reason, dry_run: self.dry_run, ..Default::default() }
     }
@@ -56,7 +57,7 @@ impl OneShotArgs {
 
 /// The options for waiting until an operation takes effect.
 #[derive(Debug, clap::Args)]
-pub struct WaitOptions {
+pub struct WaitForEffectArgs {
     /// How long to wait for the effect before giving up with exit code 124
     #[arg(long, default_value = "10m", value_parser = term::parse_duration, value_name = "TIME")]
     timeout: Duration,
@@ -65,7 +66,7 @@ pub struct WaitOptions {
     no_wait: bool,
 }
 
-impl WaitOptions {
+impl WaitForEffectArgs {
     /// How long to wait for the effect. None with `--no-wait`.
     pub fn timeout(&self) -> Option<Duration> {
         if self.no_wait { None } else { Some(self.timeout) }
@@ -101,7 +102,8 @@ pub async fn run_operation(
     };
     if let Some(until) = options.until {
         request.expires_ms = Some(term::parse_until(until, &jiff::Zoned::now())?);
-        // A duration is also sent as such, so that the expiry does not depend on the clock of this machine.
+        // If `--until` is a duration, send the duration too. The expiry then does not depend on the clock of this
+        // machine.
         request.lasts_ms = term::parse_duration(until).ok().map(|duration| duration.as_millis() as u64);
     }
     let response: OperationView = client.post("/v1/operate", &request).await?;
@@ -124,12 +126,13 @@ pub fn print_stop_warnings(response: &OperationView) {
     }
 }
 
-/// What an operation would do.
+/// Formats the output of `--dry-run`: what the operation would do.
 fn format_dry_run(operation: &Operation, summary: &str, plan_view: &PlanView) -> String {
     let mut text = match operation {
-        // These start and stop nothing, so their plan has nothing to add.
+        // Destroying or adopting a disk starts and stops nothing, so print only the summary, without the plan.
         Operation::DestroyDisk { .. } | Operation::AdoptDisk { .. } => return format!("{summary}\n"),
-        // Only the summary names the commits, or the writes that would be lost.
+        // Print the summary before the plan, because only the summary names the commits or the writes that would be
+        // lost.
         Operation::Rollback | Operation::AcceptDisk { .. } | Operation::Promote { .. } | Operation::Rejoin { .. } => {
             format!("{summary}; nothing was changed\n")
         }

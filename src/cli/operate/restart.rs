@@ -16,9 +16,9 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How long the stop lasts if this command is killed.
+/// The lifetime of the overrides that a restart creates. They expire after this time if the command is killed.
 const OVERRIDE_TTL: Duration = Duration::from_secs(60);
-/// How often the stop is renewed while the service is still stopping.
+/// How often the stop override is renewed while the service is still stopping.
 const RENEW_INTERVAL: Duration = Duration::from_secs(20);
 /// How long an interrupted command tries to start the service again.
 const INTERRUPT_CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
@@ -26,10 +26,9 @@ const AUTO_START_HINT: &str = "it starts by itself within a minute";
 
 /// Stop a resource, group or clone, and start it again
 ///
-/// What needs it stops first and starts afterwards. The service starts on the same node if that node may still run it,
-/// and the same replica is promoted.
-/// Waits until everything runs again. Ctrl-C starts the service again at once; if the command is killed, that takes up
-/// to a minute.
+/// Services that depend on it stop first and start afterwards. The service starts on the same node if that node may
+/// still run it, and the same replica is promoted. Waits until everything runs again. Ctrl-C starts the service again
+/// at once; if the command is killed, that takes up to a minute.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen restart db
@@ -77,7 +76,7 @@ impl RestartOperation<'_> {
     async fn run(&self) -> Result<(), CliError> {
         let resource = &self.args.resource;
         let status_before = self.fetch_status().await?;
-        if let Some(stop) = self.find_stop(&status_before) {
+        if let Some(stop) = self.find_stop_override(&status_before) {
             return Err(self.already_stopped_error(stop));
         }
         let stop = self.send(self.stop_request()).await?;
@@ -90,17 +89,17 @@ impl RestartOperation<'_> {
 
         // A move or ban by an operator already says where the service is to run, and must outlast the restart.
         if !self.overrides(&status_before).any(OverrideView::is_move_or_ban)
-            && let Some(node) = sole_node(&status_before, &stop.wait_for)
+            && let Some(node) = sole_previous_node(&status_before, &stop.wait_for)
         {
-            self.pin(node).await?;
+            self.pin_to_node(node).await?;
         }
-        let start = self.start().await?;
-        print_stop_warnings(&start);
-        if starts_nothing(&start) {
+        let start_response = self.start().await?;
+        print_stop_warnings(&start_response);
+        if starts_nothing(&start_response) {
             return Err(CliError::new(CliErrorKind::Failed, format!("{resource} was not running, and does not start")));
         }
-        let result = EffectWaiter::for_response(&self.client, &start).wait(self.remaining_time()).await;
-        self.unpin().await;
+        let result = EffectWaiter::for_response(&self.client, &start_response).wait(self.remaining_time()).await;
+        self.unpin_from_node().await;
         result
     }
 
@@ -113,13 +112,14 @@ impl RestartOperation<'_> {
         }
     }
 
-    /// Lets the service run again after this error. Returns the error to report.
+    /// Aborts the restart after `error`: removes this command's overrides, so that the service runs again. Returns the
+    /// error to report.
     async fn abort(&self, error: CliError) -> CliError {
         if let Err(other_stop_error) = self.ensure_stop_is_ours().await {
             return other_stop_error;
         }
         let start_result = self.start().await;
-        self.unpin().await;
+        self.unpin_from_node().await;
         if start_result.is_ok() { error } else { error.hint(AUTO_START_HINT) }
     }
 
@@ -127,26 +127,27 @@ impl RestartOperation<'_> {
         self.send(self.request(Operation::Start { resource: self.args.resource.clone() })).await
     }
 
-    /// Makes the service start on this node. A stopped service has no claim, so nothing else keeps it there.
-    async fn pin(&self, node: String) -> Result<(), CliError> {
+    /// Creates a move override, so that the service starts on `node` again. A stopped service has no claim, so nothing
+    /// else ties it to that node.
+    async fn pin_to_node(&self, node: String) -> Result<(), CliError> {
         self.has_pinned_node.set(true);
         let request = self.expiring_request(Operation::Move { resource: self.args.resource.clone(), to: node });
         self.send(OperateRequest { force: true, ..request }).await?;
         Ok(())
     }
 
-    async fn unpin(&self) {
+    async fn unpin_from_node(&self) {
         if self.has_pinned_node.get() {
-            // The move expires by itself if this fails.
+            // Ignore an error: the move override expires by itself.
             let _ = self.send(self.request(Operation::Unmove { resource: self.args.resource.clone() })).await;
         }
     }
 
-    /// Waits until no instance of the service is active, and renews the stop meanwhile.
-    async fn wait_until_stopped(&self, stop: &OperationView) -> Result<(), CliError> {
-        let mut index = stop.index.unwrap_or(0);
+    /// Waits until no instance of the service is active, and renews the stop override meanwhile.
+    async fn wait_until_stopped(&self, stop_response: &OperationView) -> Result<(), CliError> {
+        let mut log_index = stop_response.index.unwrap_or(0);
         loop {
-            let waiter = EffectWaiter::new(&self.client, &stop.wait_for).since_index(index);
+            let waiter = EffectWaiter::new(&self.client, &stop_response.wait_for).since_index(log_index);
             match waiter.wait(self.remaining_time().min(RENEW_INTERVAL)).await {
                 Err(error) if error.kind == CliErrorKind::TimedOut => {}
                 result => return result,
@@ -155,25 +156,26 @@ impl RestartOperation<'_> {
                 return Err(timeout_error(self.args.timeout, &format!("{} is still stopping", self.args.resource)));
             }
             self.ensure_stop_is_ours().await?;
-            let renewal = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
-            index = renewal.index.unwrap_or(index);
+            let renewal_response = self.send(OperateRequest { force: true, ..self.stop_request() }).await?;
+            log_index = renewal_response.index.unwrap_or(log_index);
         }
     }
 
-    /// Fails if somebody else has stopped the service meanwhile, because that stop must stay.
+    /// Fails if another operator has stopped the service meanwhile. The restart must not remove that operator's stop
+    /// override.
     async fn ensure_stop_is_ours(&self) -> Result<(), CliError> {
         let status = self.fetch_status().await?;
-        if let Some(stop) = self.find_stop(&status)
-            && (stop.reason != self.args.reason || stop.expires_ms.is_none())
+        if let Some(stop_override) = self.find_stop_override(&status)
+            && (stop_override.reason != self.args.reason || stop_override.expires_ms.is_none())
         {
-            return Err(self.already_stopped_error(stop));
+            return Err(self.already_stopped_error(stop_override));
         }
         Ok(())
     }
 
-    fn already_stopped_error(&self, stop: &OverrideView) -> CliError {
+    fn already_stopped_error(&self, stop_override: &OverrideView) -> CliError {
         let resource = &self.args.resource;
-        CliError::new(CliErrorKind::Failed, format!("{} stopped {resource}, so it is not restarted", stop.by))
+        CliError::new(CliErrorKind::Failed, format!("{} stopped {resource}, so it is not restarted", stop_override.by))
             .hint(format!("`hafen start {resource}` starts it"))
     }
 
@@ -183,7 +185,7 @@ impl RestartOperation<'_> {
         status.overrides.iter().filter(move |override_| override_.has_scope(&scope))
     }
 
-    fn find_stop<'s>(&self, status: &'s StatusView) -> Option<&'s OverrideView> {
+    fn find_stop_override<'s>(&self, status: &'s StatusView) -> Option<&'s OverrideView> {
         self.overrides(status).find(|override_| override_.has_kind(&OverrideKind::Stop))
     }
 
@@ -214,15 +216,17 @@ impl RestartOperation<'_> {
     }
 }
 
-/// Whether the manifests keep all of the service stopped.
-fn starts_nothing(start: &OperationView) -> bool {
-    !start.stops.is_empty() && matches!(&start.wait_for, WaitFor::Started { instances } if instances.is_empty())
+/// Whether the response to the start request says that no instance will start, because the manifests keep the service
+/// stopped.
+fn starts_nothing(start_response: &OperationView) -> bool {
+    !start_response.stops.is_empty()
+        && matches!(&start_response.wait_for, WaitFor::Started { instances } if instances.is_empty())
 }
 
-/// The node on which the stopped resources ran. Of a clone, only promoted instances count. None unless there is exactly
-/// one such node.
-fn sole_node(status: &StatusView, stopped: &WaitFor) -> Option<String> {
-    let WaitFor::Stopped { resources } = stopped else { return None };
+/// The single node on which the service ran before the stop. For a clone, only promoted replicas count. `None` if there
+/// are several such nodes, or none.
+fn sole_previous_node(status: &StatusView, stop_condition: &WaitFor) -> Option<String> {
+    let WaitFor::Stopped { resources } = stop_condition else { return None };
     let mut nodes = BTreeSet::new();
     for row in status.resources.iter().filter(|row| row.phase.is_some()) {
         let is_clone_instance = row.instance != row.resource();
@@ -245,18 +249,18 @@ mod tests {
     fn only_a_service_that_ran_on_one_node_is_pinned() {
         let mut status = healthy_status();
         let stopped = WaitFor::Stopped { resources: vec!["db".into(), "ip".into()] };
-        assert_eq!(sole_node(&status, &stopped).as_deref(), Some("n1"));
+        assert_eq!(sole_previous_node(&status, &stopped).as_deref(), Some("n1"));
         let mut other = status.resources[0].clone();
         (other.instance, other.node) = ("ip".into(), Some("n2".into()));
         status.resources.push(other);
-        assert_eq!(sole_node(&status, &stopped), None);
+        assert_eq!(sole_previous_node(&status, &stopped), None);
         status.resources.clear();
-        assert_eq!(sole_node(&status, &stopped), None);
+        assert_eq!(sole_previous_node(&status, &stopped), None);
     }
 
     #[test]
     fn a_service_that_its_manifest_stops_was_not_restarted() {
-        let start = |instances: &[&str], stops: &[&str]| OperationView {
+        let start_response = |instances: &[&str], stops: &[&str]| OperationView {
             api_version: Default::default(),
             kind: Default::default(),
             index: None,
@@ -265,7 +269,7 @@ mod tests {
             stops: stops.iter().map(ToString::to_string).collect(),
             plan: None,
         };
-        assert!(starts_nothing(&start(&[], &["db stays stopped"])));
-        assert!(!starts_nothing(&start(&["ip"], &["db stays stopped"])), "the other member of a group runs");
+        assert!(starts_nothing(&start_response(&[], &["db stays stopped"])));
+        assert!(!starts_nothing(&start_response(&["ip"], &["db stays stopped"])), "the other member of a group runs");
     }
 }

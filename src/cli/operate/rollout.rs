@@ -1,6 +1,6 @@
 //! `hafen confirm` and `hafen rollback`: keep the target, or return to the last good one.
 
-use super::request::{OperationOptions, WaitOptions, run_operation};
+use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
@@ -14,16 +14,16 @@ use hafen_api::types::Operation;
   hafen confirm
   hafen confirm 3f2a91c0")]
 pub struct ConfirmArgs {
-    /// Confirm only if this commit is the target; at least four digits
+    /// Confirm only if this commit is the target; give at least four digits of its id
     revision: Option<String>,
 }
 
 /// Return to the last good target
 ///
 /// Works without git and without the remote repository, because the cluster keeps the manifests of that target. The
-/// branch `main` does not move. The cluster then refuses the commit that it returned from, and other commits with
-/// equivalent manifests. To continue, fix or revert that commit with a new one, or push it again with `git push -o
-/// allow-held`. A rollback passes the checks of a push. `--dry-run` shows what would happen.
+/// branch `main` does not move. The cluster then refuses the commit that was rolled back, and other commits with
+/// equivalent manifests. To continue, fix or revert that commit with a new one, or push it again with
+/// `git push -o allow-held`. A rollback is checked in the same way as a push. `--dry-run` shows what would happen.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen rollback --dry-run
@@ -35,11 +35,11 @@ pub struct RollbackArgs {
     /// Show what would happen, but do nothing
     #[arg(long)]
     dry_run: bool,
-    /// Return even if a push with this effect would need an option, such as `allow-removals`
+    /// Roll back even if a push with this effect would need an option, such as `allow-removals`
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 pub async fn confirm(args: &ConfirmArgs, context: &CliContext) -> Result<Exit, CliError> {

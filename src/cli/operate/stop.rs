@@ -1,15 +1,15 @@
 //! `hafen stop` and `hafen start`: stop a service for a while without a commit, and let it run again.
 
-use super::request::{OperationOptions, OverrideArgs, WaitOptions, run_operation};
+use super::request::{OperationOptions, OverrideArgs, WaitForEffectArgs, run_operation};
 use crate::CliContext;
 use crate::error::{CliError, Exit};
 use hafen_api::types::Operation;
 
 /// Stop a resource, group or clone
 ///
-/// Waits until it is stopped. What needs it stops first, and is named. The service stays stopped until `hafen start` or
-/// until the time of `--until`, also after a push. This is no fault: `hafen status` stays healthy and says who stopped
-/// it. If the service would not stop, the command is refused (exit code 107).
+/// Waits until it is stopped. Services that depend on it are listed, and stop first. The service stays stopped until
+/// `hafen start` or until the time of `--until`, also after a push. This is no fault: `hafen status` stays healthy and
+/// says who stopped it. If the service would not stop, the command is refused (exit code 107).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen stop db --reason 'new schema'
@@ -24,13 +24,13 @@ pub struct StopArgs {
     #[command(flatten)]
     override_args: OverrideArgs,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 /// Start a resource, group or clone that was stopped with `hafen stop`
 ///
-/// Waits until it runs, and what needs it too. Exits 113 if no node may run it. A service with `targetRole: Stopped`
-/// starts only with a commit that changes this.
+/// Waits until it and the services that depend on it run. Exits 113 if no node may run it. A service with
+/// `targetRole: Stopped` starts only with a commit that changes this.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen start db
@@ -42,7 +42,7 @@ pub struct StartArgs {
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
-    wait: WaitOptions,
+    wait: WaitForEffectArgs,
 }
 
 pub async fn stop(args: &StopArgs, context: &CliContext) -> Result<Exit, CliError> {

@@ -8,8 +8,8 @@ use hafen_api::types::Operation;
 /// Accept no new target for a while
 ///
 /// Pushes are refused with your reason, and the cluster does not follow the source repository. Everything else
-/// continues: the cluster recovers from failures and fences nodes, operators can move resources, and the cluster
-/// returns from a commit on trial if it fails.
+/// continues: the cluster recovers from failures and fences nodes, operators can move resources, and a commit that
+/// fails its trial is rolled back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen suspend --until 18:30 --reason 'storage is being migrated'

@@ -1,6 +1,7 @@
 //! Prints the differences between two trees of manifests for people. `diff` and `plan` use it.
 //!
-//! Pure. Every line names the file and line that it is about. For something that was removed this is the old place.
+//! The functions do no I/O. Every printed change shows its file and line. For a removal, that is the position in the
+//! old manifests.
 
 use super::term;
 use hafen_api::types::{Change, ChangeKind, FieldChange, FileChange};
@@ -10,7 +11,7 @@ use hafen_api::types::{Change, ChangeKind, FieldChange, FileChange};
 pub enum Detail {
     /// Only the name of an added or removed object, without its fields.
     Concise,
-    /// All fields, and for a change both the old and the new place.
+    /// All fields, and for a change both the old and the new file position.
     All,
 }
 
@@ -67,7 +68,8 @@ pub fn format_files(changes: &[FileChange], detail: Detail) -> String {
     text
 }
 
-/// Like [`format_files`], in Markdown. Each line of a diff begins with a sign, so none can end the code block.
+/// Like [`format_files`], in Markdown. File content cannot close the code fence, because each diff line begins with a
+/// sign such as `+` or `-`.
 pub fn format_files_markdown(changes: &[FileChange]) -> String {
     let mut text = String::new();
     for file in changes {
@@ -91,9 +93,9 @@ fn file_lines(file: &FileChange, detail: Detail) -> Vec<String> {
     for line in file.lines.iter().take(max_lines) {
         lines.push(line.replace(|c: char| c.is_control() && c != '\t', "\u{FFFD}"));
     }
-    let omitted = file.lines.len() - lines.len();
-    if omitted > 0 {
-        lines.push(format!("and {omitted} more: `hafen plan --verbose`"));
+    let omitted_count = file.lines.len() - lines.len();
+    if omitted_count > 0 {
+        lines.push(format!("and {omitted_count} more: `hafen plan --verbose`"));
     }
     lines
 }
@@ -111,14 +113,14 @@ pub fn describe_field(field: &FieldChange) -> String {
     let path = &field.path;
     match (&field.from, &field.to) {
         (Some(from), Some(to)) if from == to => format!("{path}: {from}, and differs"),
-        (Some(from), Some(to)) => format!("{path}: {} -> {}", single_line(from), single_line(to)),
-        (None, Some(value)) | (Some(value), None) => format!("{path}: {}", single_line(value)),
+        (Some(from), Some(to)) => format!("{path}: {} -> {}", to_single_line(from), to_single_line(to)),
+        (None, Some(value)) | (Some(value), None) => format!("{path}: {}", to_single_line(value)),
         (None, None) => path.clone(),
     }
 }
 
 /// Makes a value fit into one line: escapes it if it is empty or has line breaks, and cuts it if it is long.
-fn single_line(text: &str) -> String {
+fn to_single_line(text: &str) -> String {
     const MAX_CHARS: usize = 200;
     if text.is_empty() || text.contains(['\n', '\t']) || text.trim() != text {
         return format!("{:?}", text.chars().take(MAX_CHARS).collect::<String>());
@@ -178,14 +180,16 @@ fn kind_label(change: ChangeKind) -> &'static str {
     }
 }
 
-/// Formats a text as Markdown code within a table cell. Nothing in the text can end the code or the cell.
+/// Formats a string as inline Markdown code for a table cell. It is escaped so that it cannot close the code span or
+/// the cell.
 pub fn markdown_code(text: &str) -> String {
-    let text = single_line(text).replace('|', "\\|").replace(['\n', '\r'], " ");
+    let text = to_single_line(text).replace('|', "\\|").replace(['\n', '\r'], " ");
     if text.is_empty() {
         return String::new();
     }
     if text.contains('`') {
-        // A run of backticks ends at a run of the same length (CommonMark 6.1).
+        // A code span ends at a run of as many backticks as opened it (CommonMark 6.1), so use two around a single
+        // backtick.
         return format!("`` {text} ``").replace("```", "` ` `");
     }
     format!("`{text}`")

@@ -1,7 +1,7 @@
 //! Formats findings for people and for other tools.
 //!
 //! Input → output: findings and the files they are about → one string in the chosen format. The text format shows the
-//! source line and marks the place in it. Code hosts and editors read the other formats.
+//! source line and underlines the problem. Code hosts and editors read the other formats.
 //!
 //! Invariants: no format loses a finding; the same findings give the same bytes.
 //!
@@ -20,14 +20,14 @@ use std::fmt::Write;
 /// The formats of `-o`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
 pub enum DiagnosticsFormat {
-    /// Text for people: the source line, a mark below the place, and a hint
+    /// Text for people: the source line, a mark below the problem, and a hint
     #[default]
     Text,
     /// The findings as JSON, in hafen's own schema
     Json,
     /// SARIF 2.1.0, with waived findings as suppressed results
     Sarif,
-    /// SARIF for GitHub code scanning, which would show waived findings as open alerts
+    /// SARIF for GitHub code scanning; leaves out waived findings, because GitHub would show them as open alerts
     SarifGithub,
     /// Annotations for GitHub Actions
     Github,
@@ -101,7 +101,7 @@ fn pretty_json(value: &Value) -> String {
     format!("{value:#}\n")
 }
 
-/// The message, followed by the help.
+/// The message of a finding, followed by its help text if it has one.
 fn message_with_help(diagnostic: &Diagnostic) -> String {
     match &diagnostic.help {
         Some(help) => format!("{}\nhelp: {help}", diagnostic.message),
@@ -155,7 +155,7 @@ fn snippet_group<'a>(diagnostic: &'a Diagnostic, line: Option<&'a str>) -> Group
     }
 }
 
-/// The offset of a column in a line. Columns count characters, from 1.
+/// The byte offset of a column in a line. Columns count characters, from 1.
 fn byte_offset(line: &str, column: u32) -> usize {
     let preceding_chars = (column as usize).saturating_sub(1);
     line.char_indices().nth(preceding_chars).map_or(line.len(), |(offset, _)| offset)
@@ -196,7 +196,8 @@ fn sarif_rule(code: &str) -> Value {
 }
 
 fn sarif_result(diagnostic: &Diagnostic, files: &[SourceFile]) -> Value {
-    // GitHub refuses the whole report if a result has no location. A finding about all files gets the first one.
+    // GitHub refuses the whole report if a result has no location. So a finding without a file is attached to the
+    // alphabetically first file.
     let path = if diagnostic.file.is_empty() {
         files.iter().map(|file| file.path.as_str()).min().unwrap_or(".")
     } else {
@@ -264,20 +265,20 @@ fn gitlab_report(diagnostics: &[Diagnostic]) -> Value {
     let mut issues = Vec::new();
     for diagnostic in diagnostics {
         // The fingerprint leaves out the line number, so that a finding stays the same when lines are added above it.
-        let identity = format!("{}\0{}\0{}", diagnostic.code, diagnostic.file, diagnostic.message);
-        let count = occurrences.entry(identity.clone()).or_insert(0);
+        let finding_key = format!("{}\0{}\0{}", diagnostic.code, diagnostic.file, diagnostic.message);
+        let count = occurrences.entry(finding_key.clone()).or_insert(0);
         *count += 1;
         let severity = match diagnostic.severity {
             Severity::Error => "critical",
             Severity::Warning => "minor",
             Severity::Note => "info",
         };
-        // GitLab ignores entries without a path, so findings about the whole tree get a made-up one.
+        // GitLab ignores entries without a path, so a finding without a file gets the placeholder `manifests`.
         let path = if diagnostic.file.is_empty() { "manifests" } else { &diagnostic.file };
         issues.push(json!({
             "description": message_with_help(diagnostic),
             "check_name": diagnostic.code,
-            "fingerprint": Digest::of(format!("{identity}\0{count}").as_bytes()).to_string(),
+            "fingerprint": Digest::of(format!("{finding_key}\0{count}").as_bytes()).to_string(),
             "severity": severity,
             "location": { "path": path, "lines": { "begin": diagnostic.line.max(1) } },
         }));
@@ -286,31 +287,31 @@ fn gitlab_report(diagnostics: &[Diagnostic]) -> Value {
 }
 
 fn junit_report(diagnostics: &[Diagnostic], files: &[SourceFile]) -> String {
-    let mut cases: BTreeMap<&str, Vec<&Diagnostic>> =
+    let mut findings_by_file: BTreeMap<&str, Vec<&Diagnostic>> =
         files.iter().map(|file| (file.path.as_str(), Vec::new())).collect();
     for diagnostic in diagnostics {
-        cases.entry(&diagnostic.file).or_default().push(diagnostic);
+        findings_by_file.entry(&diagnostic.file).or_default().push(diagnostic);
     }
-    let mut failures = 0;
+    let mut failure_count = 0;
     let mut body = String::new();
-    for (file, findings) in &cases {
+    for (file, findings) in &findings_by_file {
         let name = if file.is_empty() { "(the whole tree)" } else { file };
-        let (errors, others): (Vec<&Diagnostic>, Vec<&Diagnostic>) =
+        let (errors, non_errors): (Vec<&Diagnostic>, Vec<&Diagnostic>) =
             findings.iter().copied().partition(|diagnostic| is_error(diagnostic));
         let _ = writeln!(body, "    <testcase classname=\"hafen.validate\" name=\"{}\">", escape_xml(name));
         if let Some(first) = errors.first() {
-            failures += 1;
+            failure_count += 1;
             let message = escape_xml(&format!("{} errors, the first: {}", errors.len(), first.message));
             let _ = writeln!(body, "      <failure message=\"{message}\">{}</failure>", junit_text(&errors));
         }
-        if !others.is_empty() {
-            let _ = writeln!(body, "      <system-out>{}</system-out>", junit_text(&others));
+        if !non_errors.is_empty() {
+            let _ = writeln!(body, "      <system-out>{}</system-out>", junit_text(&non_errors));
         }
         body += "    </testcase>\n";
     }
     format!(
-        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen validate\" tests=\"{}\" failures=\"{failures}\">\n{body}  </testsuite>\n</testsuites>\n",
-        cases.len()
+        "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen validate\" tests=\"{}\" failures=\"{failure_count}\">\n{body}  </testsuite>\n</testsuites>\n",
+        findings_by_file.len()
     )
 }
 
@@ -496,9 +497,10 @@ error[HA0204]: unknown field `agnet` in `spec`
         files.push(SourceFile { path: "good.yaml".into(), bytes: Vec::new() });
         let text = render(DiagnosticsFormat::Junit, &diagnostics, &[], &files, false);
         let document = roxmltree::Document::parse(&text).unwrap();
-        let cases: Vec<_> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
+        let findings_by_file: Vec<_> = document.descendants().filter(|node| node.has_tag_name("testcase")).collect();
         let has_failure = |case: &roxmltree::Node| case.children().any(|child| child.has_tag_name("failure"));
-        let names: Vec<_> = cases.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
+        let names: Vec<_> =
+            findings_by_file.iter().map(|case| (case.attribute("name").unwrap(), has_failure(case))).collect();
         assert_eq!(names, [("(the whole tree)", true), ("a b.yaml", true), ("good.yaml", false)]);
         assert!(document.descendants().any(|node| node.text().is_some_and(|text| text.contains("100% \"<x>\""))));
     }

@@ -1,8 +1,8 @@
 //! Helpers for text output: styles, tables, times.
 //!
-//! All text is styled when it is made. Printing removes the styles if the terminal, `--color` or `NO_COLOR` asks for
-//! it, so colour alone never carries information. Pure, except [`print()`], [`print_raw()`], [`print_json()`] and
-//! [`print_stderr()`].
+//! Strings always get their ANSI styles when they are built. Printing strips the styles if the terminal, `--color` or
+//! `NO_COLOR` asks for it, so colour alone must never carry information. Only the `print…` functions and
+//! [`confirm_by_typing`] do I/O.
 
 use crate::error::CliError;
 use anstyle::{AnsiColor, Style};
@@ -39,14 +39,15 @@ pub fn print(text: &str) -> Result<(), CliError> {
     Ok(())
 }
 
-/// Prints a text without styles on stdout. [`print()`] would take a U+007F in it for a part of a style.
+/// Writes a string to stdout unchanged. Unlike [`print()`], it does not strip ANSI styles, which would also drop any
+/// DEL character (U+007F).
 pub fn print_raw(text: &str) -> std::io::Result<()> {
     let mut stdout = std::io::stdout();
     stdout.write_all(text.as_bytes())?;
     stdout.flush()
 }
 
-/// Prints a document as JSON, one line break at the end.
+/// Prints a value as indented JSON on stdout, followed by a newline.
 pub fn print_json(value: &impl serde::Serialize) -> Result<(), CliError> {
     let text = serde_json::to_string_pretty(value)
         .map_err(|error| CliError::new(crate::error::CliErrorKind::Bug, format!("failed to write JSON: {error}")))?;
@@ -64,7 +65,8 @@ pub fn print_warning(text: &str) {
     print_stderr(&format!("{}: {text}", style_warning("warning")));
 }
 
-/// Formats rows as a table. Columns are two spaces apart, and lines are indented by two. Styles do not count as width.
+/// Formats rows as a table. Columns are two spaces apart, and lines are indented by two. ANSI styles do not count
+/// towards the width of a cell.
 pub fn format_table(rows: &[Vec<String>]) -> String {
     let column_count = rows.iter().map(Vec::len).max().unwrap_or(0);
     let mut widths = vec![0; column_count];
@@ -180,7 +182,7 @@ pub fn pluralize(number: usize, singular: &str, plural: &str) -> String {
     if number == 1 { format!("1 {singular}") } else { format!("{number} {plural}") }
 }
 
-/// Asks the operator to type a text, to prevent mistakes.
+/// Asks the operator to confirm by typing `expected_input`. Fails if the input differs.
 pub fn confirm_by_typing(expected_input: &str) -> Result<(), CliError> {
     print_stderr(&format!("Type this to go on ({expected_input}):"));
     let mut line = String::new();

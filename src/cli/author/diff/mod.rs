@@ -1,8 +1,8 @@
 //! `hafen diff`: shows differences between manifests, document by document and field by field.
 //!
-//! Input → output: two sides → their differences on stdout, with secrets hidden. The sides are the manifests here and
-//! the running cluster, a revision or a State document; or two revisions. Exit codes: 0 no difference; 1 a difference;
-//! 2 a side cannot be read.
+//! Input → output: an old and a new version of the manifests (the two sides) → their differences on stdout, with
+//! secrets hidden. The local manifests are compared with the running cluster, a git revision or a State document. Two
+//! revisions can be compared too. Exit codes: 0 no difference; 1 a difference; 2 a side cannot be read.
 //!
 //! Deliberately absent: the actions that a difference would cause (`plan`).
 
@@ -31,7 +31,7 @@ use std::path::{Path, PathBuf};
   hafen diff --from v1.2 --to v1.3 -o json
   hafen diff manifests/ --state state.json -o md > comment.md")]
 pub struct DiffArgs {
-    /// A folder of manifests, or one file
+    /// A directory of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     /// The old side: this commit of the repository that contains the manifests
@@ -43,7 +43,7 @@ pub struct DiffArgs {
     /// The old side: the manifests that the cluster of this State document follows
     #[arg(long, value_name = "FILE")]
     state: Option<PathBuf>,
-    /// Show all fields, also of added and removed objects, and both the old and the new place
+    /// Show all fields, also of added and removed objects, and both the old and the new file position
     #[arg(short, long)]
     verbose: bool,
     /// Output format
@@ -62,26 +62,28 @@ enum DiffFormat {
 }
 
 pub async fn run(args: &DiffArgs, context: &CliContext) -> Result<Exit, CliError> {
-    let view = compare(args, context).await?;
-    for field in &view.not_compared {
+    let diff_view = compare(args, context).await?;
+    for field in &diff_view.not_compared {
         term::print_stderr(&format!("{}: {field} is hidden in the state: not compared", term::style_progress("note")));
     }
     match args.output {
-        DiffFormat::Text => term::print(&format_text(&view, if args.verbose { Detail::All } else { Detail::Concise }))?,
-        DiffFormat::Json => term::print_json(&view)?,
-        DiffFormat::Md => term::print(&format_markdown(&view))?,
+        DiffFormat::Text => {
+            term::print(&format_text(&diff_view, if args.verbose { Detail::All } else { Detail::Concise }))?
+        }
+        DiffFormat::Json => term::print_json(&diff_view)?,
+        DiffFormat::Md => term::print(&format_markdown(&diff_view))?,
     }
-    Ok(Exit::from_answer(view.changes.is_empty()))
+    Ok(Exit::from_answer(diff_view.changes.is_empty()))
 }
 
-/// Compares the two sides that the options name.
+/// Compares the old and the new manifests that the command-line options select.
 async fn compare(args: &DiffArgs, context: &CliContext) -> Result<DiffView, CliError> {
     if let Some(from) = &args.from {
         return compare_with_commit(&args.path, from, args.to.as_deref());
     }
     if let Some(file) = &args.state {
-        let (from, old) = exported_target(file)?;
-        return Ok(DiffView { from: Some(from), ..differences(&old, &working_tree_listing(&args.path)?) });
+        let (from, old_listing) = read_exported_target(file)?;
+        return Ok(DiffView { from: Some(from), ..differences(&old_listing, &working_tree_listing(&args.path)?) });
     }
     let mut files = Vec::new();
     for file in read_valid_files(&args.path)? {
@@ -101,22 +103,27 @@ fn compare_with_commit(path: &Path, from: &str, to: Option<&str>) -> Result<Diff
     let location = RepoLocation::discover(path).map_err(source_error)?;
     let (old_revision, old_tree) = manifests_at_commit(&location, from)?;
     let from = Some(old_revision.to_string());
-    let old = manifest::listing(&old_tree.files);
+    let old_listing = manifest::listing(&old_tree.files);
     let Some(to) = to else {
-        return Ok(DiffView { from, to: None, ..differences(&old, &working_tree_listing(path)?) });
+        return Ok(DiffView { from, to: None, ..differences(&old_listing, &working_tree_listing(path)?) });
     };
     let (new_revision, new_tree) = manifests_at_commit(&location, to)?;
     for diagnostic in manifest::skipped_file_diagnostics(&new_tree.skipped) {
         diagnostics::print_brief(&diagnostic);
     }
-    Ok(DiffView { from, to: Some(new_revision.to_string()), ..differences(&old, &manifest::listing(&new_tree.files)) })
+    Ok(DiffView {
+        from,
+        to: Some(new_revision.to_string()),
+        ..differences(&old_listing, &manifest::listing(&new_tree.files))
+    })
 }
 
 fn source_error(error: hafen_source::SourceError) -> CliError {
     CliError::could_not_tell(hafen_model::text::error::error_chain(&error))
 }
 
-/// The current manifests. Fails if one cannot be read, because the diff would show its documents as removed.
+/// The manifests in the working tree. Fails if one cannot be read, because the diff would show its documents as
+/// removed.
 fn working_tree_listing(path: &Path) -> Result<ManifestListing, CliError> {
     Ok(manifest::listing(&read_valid_files(path)?))
 }
@@ -128,28 +135,28 @@ fn read_valid_files(path: &Path) -> Result<Vec<SourceFile>, CliError> {
 }
 
 /// The manifests of a commit.
-fn manifests_at_commit(repo_path: &RepoLocation, name: &str) -> Result<(Revision, SourceTree), CliError> {
-    let revision = repo_path.repo.resolve(name).map_err(source_error)?;
-    let is_single_file = is_manifest(repo_path.path.as_bytes());
+fn manifests_at_commit(repo_location: &RepoLocation, revision_name: &str) -> Result<(Revision, SourceTree), CliError> {
+    let revision = repo_location.repo.resolve(revision_name).map_err(source_error)?;
+    let is_single_file = is_manifest(repo_location.path.as_bytes());
     let dir = if is_single_file {
-        Path::new(&repo_path.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
+        Path::new(&repo_location.path).parent().map(|path| path.to_string_lossy().into_owned()).unwrap_or_default()
     } else {
-        repo_path.path.clone()
+        repo_location.path.clone()
     };
-    let mut tree = hafen_daemon::read_manifests(&repo_path.repo, &revision, &dir)
-        .map_err(|error| source_error(repo_path.repo.explain_missing_object(error)))?;
+    let mut tree = hafen_daemon::read_manifests(&repo_location.repo, &revision, &dir)
+        .map_err(|error| source_error(repo_location.repo.explain_missing_object(error)))?;
     if is_single_file {
-        // The path is a single file, so drop the other files of its directory. Keep files outside the directory,
-        // because an overlay in this file may build on them.
+        // The user named a single file, so drop the other files of its directory. Keep files outside the directory,
+        // because an overlay in the named file may use them as its base.
 
         tree.skipped.clear();
-        tree.files.retain(|file| file.path == repo_path.path || !Path::new(&file.path).starts_with(&dir));
+        tree.files.retain(|file| file.path == repo_location.path || !Path::new(&file.path).starts_with(&dir));
     }
     Ok((revision, tree))
 }
 
-/// The revision and the manifests that the cluster of a State document follows.
-fn exported_target(file: &Path) -> Result<(String, ManifestListing), CliError> {
+/// Reads the target from a State document (`hafen status --export`): its revision and its manifests.
+fn read_exported_target(file: &Path) -> Result<(String, ManifestListing), CliError> {
     match crate::input::offline::read_state_document(file)?.target {
         Some(target) => Ok((target.revision.to_string(), target.documents)),
         None => Err(CliError::could_not_tell(format!("`{}` does not say what its cluster follows", file.display()))
@@ -158,28 +165,28 @@ fn exported_target(file: &Path) -> Result<(String, ManifestListing), CliError> {
 }
 
 /// The differences as text for people.
-fn format_text(view: &DiffView, detail: Detail) -> String {
-    let (from, to) = side_labels(view);
-    if view.changes.is_empty() {
+fn format_text(diff_view: &DiffView, detail: Detail) -> String {
+    let (from, to) = side_labels(diff_view);
+    if diff_view.changes.is_empty() {
         return format!("no differences between {from} and {to}\n");
     }
-    let changes = changes::format_text(&view.changes, detail);
-    format!("from {from} to {to}: {}\n\n{changes}", changes::format_summary(&view.changes))
+    let changes = changes::format_text(&diff_view.changes, detail);
+    format!("from {from} to {to}: {}\n\n{changes}", changes::format_summary(&diff_view.changes))
 }
 
-fn side_labels(view: &DiffView) -> (&str, &str) {
-    let from = view.from.as_deref().map_or("nothing", crate::inspect::status::short_revision);
-    (from, view.to.as_deref().map_or("the files here", crate::inspect::status::short_revision))
+fn side_labels(diff_view: &DiffView) -> (&str, &str) {
+    let from = diff_view.from.as_deref().map_or("nothing", crate::inspect::status::short_revision);
+    (from, diff_view.to.as_deref().map_or("the files here", crate::inspect::status::short_revision))
 }
 
-fn format_markdown(view: &DiffView) -> String {
-    let (from, to) = side_labels(view);
-    if view.changes.is_empty() {
+fn format_markdown(diff_view: &DiffView) -> String {
+    let (from, to) = side_labels(diff_view);
+    if diff_view.changes.is_empty() {
         return format!("**hafen diff** from {} to {to}: no differences\n", changes::markdown_code(from));
     }
     let from = changes::markdown_code(from);
-    let summary = changes::format_summary(&view.changes);
-    format!("**hafen diff** from {from} to {to}: {summary}\n\n{}", changes::format_markdown(&view.changes))
+    let summary = changes::format_summary(&diff_view.changes);
+    format!("**hafen diff** from {from} to {to}: {summary}\n\n{}", changes::format_markdown(&diff_view.changes))
 }
 
 #[cfg(test)]

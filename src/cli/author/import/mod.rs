@@ -1,8 +1,8 @@
 //! `hafen import pacemaker`: converts the configuration of a Pacemaker cluster to manifests.
 //!
 //! Input → output: a CIB → manifests on stdout or as files, and the cluster's state as a State document. Stderr lists
-//! what was left out. Exit codes: 0 nothing was left out that can change a plan; 1 something was, or the manifests must
-//! be corrected by hand before they can be loaded; 2 the file cannot be read.
+//! what was left out. Exit codes: 0 the import lost no setting that can change a plan; 1 it lost such a setting, or the
+//! manifests must be corrected by hand before they can be loaded; 2 the file cannot be read.
 
 use crate::error::{CliError, Exit};
 use crate::input::cib;
@@ -38,7 +38,7 @@ enum ImportSource {
 struct PacemakerImportArgs {
     /// The CIB, as `cibadmin --query` writes it; `-` reads standard input
     cib: PathBuf,
-    /// Write the manifests as files into this folder
+    /// Write the manifests as files into this directory
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     /// Write the state of the cluster to this file, for `hafen plan DIR --state FILE`
@@ -52,33 +52,33 @@ struct PacemakerImportArgs {
 pub fn run(args: &ImportArgs) -> Result<Exit, CliError> {
     let ImportSource::Pacemaker(args) = &args.from;
     let import = cib::read(&args.cib, args.now)?;
-    let conversion = match args.out {
-        Some(_) => convert(&import, &read_domain),
-        None => convert(&import, &|_| Err(ReadDomainError::NoOutputDirectory)),
+    let generated = match args.out {
+        Some(_) => generate_manifests(&import, &read_domain),
+        None => generate_manifests(&import, &|_| Err(ReadDomainError::NoOutputDirectory)),
     };
     if let Some(path) = &args.state {
         let text = StateDocument::from_state(&import.state_with_overrides()).to_json();
         std::fs::write(path, text).map_err(|error| CliError::write_failed(path, error))?;
     }
     match &args.out {
-        Some(dir) => write_files(dir, &conversion.files)?,
-        None => print_files(&conversion.files)?,
+        Some(dir) => write_files(dir, &generated.files)?,
+        None => print_files(&generated.files)?,
     }
     cib::print_losses(&import);
-    for guest in &conversion.unconverted_guests {
+    for guest in &generated.unconverted_guests {
         term::print_stderr(&guest.to_string());
     }
-    // The user must fix these findings by hand.
+    // Print the findings in the generated manifests that the user must fix by hand.
     let odd_character_code = Code::OddCharacter.to_string();
-    for diagnostic in &conversion.loaded.diagnostics {
+    for diagnostic in &generated.loaded.diagnostics {
         if diagnostics::is_error(diagnostic) || diagnostic.code == odd_character_code {
             diagnostics::print_brief(diagnostic);
         }
     }
-    Ok(Exit::from_answer(!import.is_lossy() && conversion.loaded.spec.is_some()))
+    Ok(Exit::from_answer(!import.is_lossy() && generated.loaded.spec.is_some()))
 }
 
-/// Reads the libvirt domain of a guest from this machine.
+/// Reads the libvirt domain XML of a guest from a local file.
 fn read_domain(path: &str) -> Result<String, ReadDomainError> {
     std::fs::read_to_string(path)
         .map_err(|error| ReadDomainError::Unreadable { path: path.to_owned(), error: error.into() })
@@ -98,15 +98,15 @@ fn print_files(files: &[SourceFile]) -> Result<(), CliError> {
     term::print(&texts.join("---\n"))
 }
 
-/// An import, written as manifests.
-struct Conversion {
+/// The manifests that were generated from an imported CIB.
+struct GeneratedManifests {
     files: Vec<SourceFile>,
     /// The result of loading `files`.
     loaded: Loaded,
     unconverted_guests: Vec<UnconvertedGuest>,
 }
 
-fn convert(import: &CibImport, read_domain: manifests::ReadDomain<'_>) -> Conversion {
+fn generate_manifests(import: &CibImport, read_domain: manifests::ReadDomain<'_>) -> GeneratedManifests {
     let (documents, guests) = manifests::to_manifests_with_guests(&import.permanent_spec(), &import.sets, read_domain);
     let mut files = Vec::new();
     for (path, text) in documents {
@@ -116,7 +116,7 @@ fn convert(import: &CibImport, read_domain: manifests::ReadDomain<'_>) -> Conver
         files.push(SourceFile { path, bytes: text.into_bytes() });
     }
     let loaded = manifest::load_for(Purpose::Plan, &files, &Default::default());
-    Conversion { files, loaded, unconverted_guests: guests.unconverted }
+    GeneratedManifests { files, loaded, unconverted_guests: guests.unconverted }
 }
 
 #[cfg(test)]

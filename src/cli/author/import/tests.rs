@@ -15,8 +15,8 @@ fn import_cib(text: &str) -> CibImport {
 
 /// The spec of an import, after it was written as manifests and loaded again.
 fn round_trip_spec(import: &CibImport) -> Spec {
-    let super::Conversion { loaded, .. } =
-        super::convert(import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
+    let super::GeneratedManifests { loaded, .. } =
+        super::generate_manifests(import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
     let spec = loaded.spec.unwrap_or_else(|| panic!("{:#?}", loaded.diagnostics));
     Spec { origins: BTreeMap::new(), ..spec }
 }
@@ -70,8 +70,8 @@ fn written_manifests_load_as_the_imported_spec() {
 #[test]
 fn line_numbers_are_those_of_the_written_manifests() {
     let import = import_cib(CIB);
-    let super::Conversion { loaded, .. } =
-        super::convert(&import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
+    let super::GeneratedManifests { loaded, .. } =
+        super::generate_manifests(&import, &|_| Err(manifests::ReadDomainError::NoOutputDirectory));
     assert_eq!(super::cib::spec_with_origins(&import), loaded.spec.unwrap());
 }
 

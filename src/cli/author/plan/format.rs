@@ -1,7 +1,7 @@
 //! Formats a plan: as text for people, and as a comment on a merge request.
 //!
-//! Pure. The most important parts come where people look first. In text that is the end, where the terminal stops:
-//! outages follow the actions, and dangers come last.
+//! The functions do no I/O. The most important parts come where people look first. In a terminal that is the end of the
+//! output, so the text lists the actions, then the outages, and the dangers last.
 
 use crate::inspect::status;
 use crate::print::changes::{self, Detail};
@@ -10,7 +10,7 @@ use hafen_api::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView
 use hafen_model::{Role, duration};
 use std::time::Duration;
 
-/// The most rows in one table of a comment. GitHub accepts 65,536 characters per comment.
+/// The maximum number of rows in one table of a merge request comment. GitHub accepts 65,536 characters per comment.
 const MAX_ROWS: usize = 100;
 
 fn has_nothing_to_show(plan: &PlanView) -> bool {
@@ -32,7 +32,7 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
         ("actions", term::format_table(&action_rows)),
         ("files", changes::format_files(&plan.files, detail)),
         ("down for a while", term::format_table(&outage_rows)),
-        ("left alone", term::format_table(&untouched_rows(plan))),
+        ("left alone", term::format_table(&untouched_resource_rows(plan))),
     ];
     for (title, body) in sections {
         if !body.is_empty() {
@@ -56,8 +56,9 @@ pub fn format_text(plan: &PlanView, detail: Detail) -> String {
 }
 
 fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<String> {
-    let after: Vec<String> = action.after.iter().map(|earlier| (earlier + 1).to_string()).collect();
-    let after = if after.is_empty() { String::new() } else { term::dim(&format!("after {}", after.join(", "))) };
+    let predecessors: Vec<String> = action.after.iter().map(|earlier| (earlier + 1).to_string()).collect();
+    let predecessors =
+        if predecessors.is_empty() { String::new() } else { term::dim(&format!("after {}", predecessors.join(", "))) };
     let mut row = vec![
         (index + 1).to_string(),
         impact_label(action.impact),
@@ -65,7 +66,7 @@ fn action_row(index: usize, action: &PlannedAction, detail: Detail) -> Vec<Strin
         describe_nodes(action),
         action.takes.map(format_estimate).unwrap_or_default(),
         action.reason.clone(),
-        after,
+        predecessors,
     ];
     if detail == Detail::All {
         row.push(term::dim(action.at.as_deref().unwrap_or_default()));
@@ -96,7 +97,7 @@ fn impact_label(impact: Impact) -> String {
     }
 }
 
-/// `about 1.2s` if the duration was measured, `up to 40s` if only time-outs are known.
+/// Formats an estimated duration: `about 1.2s` if the duration was measured, `up to 40s` if only time-outs are known.
 fn format_estimate(estimate: EstimateView) -> String {
     let time = format_rounded(estimate.ms);
     match estimate.basis {
@@ -105,16 +106,16 @@ fn format_estimate(estimate: EstimateView) -> String {
     }
 }
 
-/// Rounds a duration to about two digits, because an estimate is not more exact.
+/// Formats a duration, rounded up to about two significant digits. Estimates are not more precise than that.
 fn format_rounded(ms: u64) -> String {
-    let unit = match ms {
+    let step_ms = match ms {
         0..100 => 1,
         100..1_000 => 10,
         1_000..10_000 => 100,
         10_000..60_000 => 1_000,
         _ => 10_000,
     };
-    let ms = ms.div_ceil(unit) * unit;
+    let ms = ms.div_ceil(step_ms) * step_ms;
     match ms {
         1_000..10_000 if ms % 1_000 > 0 => format!("{}.{}s", ms / 1_000, ms % 1_000 / 100),
         _ => duration::format(Duration::from_millis(ms)),
@@ -148,7 +149,7 @@ fn describe_outage(outage: &OutageView) -> (String, &'static str) {
     (format_estimate(estimate), basis)
 }
 
-fn untouched_rows(plan: &PlanView) -> Vec<Vec<String>> {
+fn untouched_resource_rows(plan: &PlanView) -> Vec<Vec<String>> {
     let mut rows = Vec::new();
     for untouched in &plan.untouched {
         let location = term::dim(untouched.at.as_deref().unwrap_or_default());
@@ -224,7 +225,7 @@ fn markdown_action_row(index: usize, action: &PlannedAction) -> Vec<String> {
     ]
 }
 
-/// The items of the list at the end of a comment, the most important first.
+/// The bullet points that end a merge request comment, the most important first.
 fn markdown_notes(plan: &PlanView) -> Vec<String> {
     let mut notes = Vec::new();
     for danger in &plan.dangers {
@@ -236,7 +237,7 @@ fn markdown_notes(plan: &PlanView) -> Vec<String> {
     for warning in &plan.warnings {
         notes.push(format!("warning: {warning}"));
     }
-    for row in untouched_rows(plan) {
+    for row in untouched_resource_rows(plan) {
         notes.push(format!("left alone: {}: {}", row[0], row[1]));
     }
     notes
@@ -251,9 +252,9 @@ fn headline(plan: &PlanView) -> String {
     if let Some(longest) = plan.outages.iter().filter_map(|outage| outage.lasts).max_by_key(|estimate| estimate.ms) {
         parts.push(format!("the longest {}", format_estimate(longest)));
     }
-    let permanent_count = plan.outages.iter().filter(|outage| !outage.returns).count();
-    if permanent_count > 0 {
-        parts.push(format!("{permanent_count} for good"));
+    let permanent_outage_count = plan.outages.iter().filter(|outage| !outage.returns).count();
+    if permanent_outage_count > 0 {
+        parts.push(format!("{permanent_outage_count} for good"));
     }
     parts.join(", ")
 }

@@ -1,9 +1,9 @@
 //! `hafen plan`: shows what a push of these manifests would do, and which outages it would cause.
 //!
-//! Input → output: manifests, and the running cluster (also by way of git), a State document or a CIB → changes, actions
-//! and outages, on stdout or in a file. With a file, stdout gets the id of the plan. Exit codes: 0 planned; 1
-//! `--fail-on` matched; 2 there is no plan; 113 a resource would have no node. For the running cluster also 107, if a
-//! push would be refused.
+//! Input → output: manifests and a cluster → changes, actions and outages, on stdout or in a file. The cluster is the
+//! running one (reached through the daemon or a git remote), or is described by a State document or a CIB. With
+//! `--out`, stdout gets the id of the plan. Exit codes: 0 planned; 1 `--fail-on` matched; 2 there is no plan; 107 the
+//! running cluster would refuse a push; 113 a resource would have no node.
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};
@@ -33,7 +33,7 @@ mod remote;
   hafen plan --cib /var/lib/pacemaker/cib/cib.xml
   hafen plan manifests/ --state state.json -o transition")]
 pub struct PlanArgs {
-    /// A folder of manifests, or one file
+    /// A directory of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
@@ -42,7 +42,7 @@ pub struct PlanArgs {
     /// git. Nothing is changed there
     #[arg(long, value_name = "REMOTE", conflicts_with_all = ["path", "cib", "state", "now"])]
     remote: Option<String>,
-    /// Exit with 1 if the plan contains any of these
+    /// Exit with 1 if the plan has any of these effects
     #[arg(long, value_enum, value_delimiter = ',', value_name = "WHAT")]
     fail_on: Vec<FailOn>,
     /// Show all fields, also of added and removed objects
@@ -65,7 +65,7 @@ enum PlanFormat {
     Json,
     /// Markdown, for a comment on a merge request
     Md,
-    /// With `--cib` or `--state`: placement and actions in a form that is the same for every planner
+    /// With `--cib` or `--state`: placement and actions as JSON, for comparison with other planners such as Pacemaker's
     Transition,
 }
 
@@ -78,7 +78,7 @@ impl PlanArgs {
 pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError> {
     let line_numbers = if args.output == PlanFormat::Transition { LineNumbers::Skipped } else { LineNumbers::Needed };
     if let Some(cluster) = args.elsewhere.read_with_diff(&args.path, line_numbers)? {
-        // The process exits next, and freeing a large state would add 5 % to its run time.
+        // Skip the destructor: the process exits next, and freeing a large state would add 5 % to the run time.
         let cluster = std::mem::ManuallyDrop::new(cluster);
         return match args.output {
             PlanFormat::Transition => offline::print_transition(&cluster.spec, &cluster.state),
@@ -90,27 +90,27 @@ pub async fn run(args: &PlanArgs, context: &CliContext) -> Result<Exit, CliError
     if args.output == PlanFormat::Transition {
         return Err(CliError::usage("`-o transition` needs `--cib` or `--state`"));
     }
-    let check: CheckView = match &args.remote {
+    let check_result: CheckView = match &args.remote {
         Some(remote) => remote::request_plan(Path::new("."), remote)?,
         None => context.client()?.post("/v1/plan", &CheckRequest { files: read_manifests(&args.path)? }).await?,
     };
-    for diagnostic in &check.diagnostics {
+    for diagnostic in &check_result.diagnostics {
         diagnostics::print_brief(diagnostic);
     }
-    let Some(plan) = &check.plan else {
+    let Some(plan) = &check_result.plan else {
         if args.output == PlanFormat::Json {
-            term::print_json(&check)?;
+            term::print_json(&check_result)?;
         }
         return Err(CliError::invalid_manifests("there is no plan"));
     };
     write_plan(args, plan)?;
-    exit_for_check(&check, plan, &args.fail_on)
+    exit_code_for_check(&check_result, plan, &args.fail_on)
 }
 
 /// Prints a plan that was made without a daemon, and returns its exit code.
 fn finish_offline_plan(args: &PlanArgs, plan: &PlanView) -> Result<Exit, CliError> {
     write_plan(args, plan)?;
-    exit_for_plan(plan, &args.fail_on)
+    exit_code_for_plan(plan, &args.fail_on)
 }
 
 /// Writes the plan in the chosen format, to stdout or to the file of `--out`.
@@ -121,7 +121,7 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
         PlanFormat::Json => {
             let text = serde_json::to_string_pretty(plan)
                 .map_err(|error| CliError::new(CliErrorKind::Bug, error.to_string()))?;
-            // The filter that removes terminal styles would also remove an unescaped DEL character.
+            // Escape the DEL character, because `anstream` would strip it together with the ANSI colour codes.
             text.replace('\u{7F}', "\\u007f") + "\n"
         }
     };
@@ -134,15 +134,15 @@ fn write_plan(args: &PlanArgs, plan: &PlanView) -> Result<(), CliError> {
     Ok(())
 }
 
-fn exit_for_check(check: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
-    if let Some(refusal) = &check.refusal {
+fn exit_code_for_check(check_result: &CheckView, plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+    if let Some(refusal) = &check_result.refusal {
         return Err(CliError::new(CliErrorKind::Unsafe, format!("a push of this would be refused: {refusal}")));
     }
-    exit_for_plan(plan, fail_on)
+    exit_code_for_plan(plan, fail_on)
 }
 
 /// The exit code for a plan, whether the daemon or this process made it.
-fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
+fn exit_code_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> {
     if let Some(danger) = plan.dangers.first() {
         return Err(CliError::new(CliErrorKind::Unsafe, format!("this is unsafe: {danger}")));
     }
@@ -152,7 +152,7 @@ fn exit_for_plan(plan: &PlanView, fail_on: &[FailOn]) -> Result<Exit, CliError> 
     Ok(if fail_on.iter().any(|condition| plan.does(*condition)) { Exit::No } else { Exit::Ok })
 }
 
-/// Reads the manifests below a path, the same files as `hafen validate`.
+/// Reads the manifests below a path. It selects the same files as `hafen validate`.
 fn read_manifests(path: &Path) -> Result<Vec<FileText>, CliError> {
     let files = crate::input::manifest_dir::read_relative_to_cwd(path).map_err(CliError::could_not_tell)?;
     let mut texts = Vec::new();

@@ -1,9 +1,9 @@
 //! `hafen plan --remote`: the plan for the current commit, from a cluster that only git can reach.
 //!
-//! Input → output: the name or address of a git remote → the cluster's [`CheckView`]. The commit is pushed to
-//! [`PLAN_REF`]. The cluster answers and refuses the push, so nothing changes there. Any other git server would accept
-//! it. So the first push only deletes that ref, which never exists: a server that does not answer as a cluster gets no
-//! commit.
+//! Input → output: the name or URL of a git remote → the cluster's [`CheckView`]. The commit is pushed to [`PLAN_REF`].
+//! A cluster prints the plan and refuses the push, so nothing changes there. An ordinary git server would accept the
+//! commit. To prevent that, a first push serves as a handshake: it only deletes [`PLAN_REF`], which never exists. The
+//! commit is sent only if a cluster answers the handshake.
 
 use crate::compat;
 use crate::error::CliError;
@@ -13,7 +13,7 @@ use hafen_source::receive::{PLAN_ANSWER_PREFIX, PLAN_READY, PLAN_REF};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Asks the cluster behind a remote of the git repository in `dir` for the plan of `HEAD`.
+/// Requests the plan for `HEAD` of the git repository in `dir`. `remote` is the git remote that points to the cluster.
 pub fn request_plan(dir: &Path, remote: &str) -> Result<CheckView, CliError> {
     let handshake = git_push(dir, remote, &format!(":{PLAN_REF}"))?;
     if handshake.cluster_answer() != Some(PLAN_READY) {
@@ -39,17 +39,17 @@ struct GitPushOutput {
 }
 
 impl GitPushOutput {
-    /// The line in which a cluster answers.
+    /// The answer of the cluster's git hook, without its marker prefix. `None` if the output has no such line.
     fn cluster_answer(&self) -> Option<&str> {
         self.remote_lines().find_map(|line| line.strip_prefix(PLAN_ANSWER_PREFIX))
     }
 
-    /// The lines that the other side wrote. git puts spaces after them.
+    /// The lines that the git server printed, without the trailing spaces that git adds.
     fn remote_lines(&self) -> impl Iterator<Item = &str> {
         self.stderr.lines().filter_map(|line| line.strip_prefix("remote: ")).map(str::trim_end)
     }
 
-    /// The message of the other side, or of git if there is none.
+    /// The error message of the git server, or of the local git if the server printed nothing.
     fn error_message(&self) -> String {
         let mut lines: Vec<&str> = self.remote_lines().filter(|line| !line.is_empty()).collect();
         if lines.is_empty() {
@@ -64,7 +64,7 @@ impl GitPushOutput {
             return CliError::could_not_tell(message)
                 .hint(format!("`git push -o dry-run {remote} HEAD:main` shows its plan and changes nothing"));
         }
-        // The server decided about the ref itself, so it was reached.
+        // The server accepted or rejected the ref, so it is reachable, but it is an ordinary git server.
         if self.accepted || self.stderr.contains("[remote rejected]") || self.stderr.contains("the receiving end") {
             return CliError::could_not_tell(format!("`{remote}` is no hafen cluster; nothing was pushed"))
                 .hint("`git remote -v` lists the remotes; a cluster is NODE:/var/lib/hafen/repo.git");

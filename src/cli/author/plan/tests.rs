@@ -107,7 +107,7 @@ fn unsafe_and_unplaceable_come_before_fail_on() {
     let exit_code_with = |modify: &dyn Fn(&mut CheckView, &mut PlanView), fail_on: &[FailOn]| {
         let (mut check, mut plan) = (CheckView::default(), example_plan());
         modify(&mut check, &mut plan);
-        match exit_for_check(&check, &plan, fail_on) {
+        match exit_code_for_check(&check, &plan, fail_on) {
             Ok(exit) => exit as u8,
             Err(error) => error.exit() as u8,
         }
@@ -127,7 +127,7 @@ fn an_unplaced_resource_is_shown_in_an_otherwise_empty_plan() {
     for text in [format_text(&plan, Detail::Concise), format_markdown(&plan)] {
         assert!(text.contains("cannot be placed") && !text.contains("nothing to do"), "{text}");
     }
-    assert_eq!(exit_for_plan(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
+    assert_eq!(exit_code_for_plan(&plan, &[]).unwrap_err().exit() as u8, 113, "also without a daemon");
 }
 
 #[test]

@@ -26,7 +26,7 @@ The printed documents mean the same as the manifests. Fields that are not set ar
   hafen render --node n2 --lost n1 --of ldap"
 )]
 pub struct RenderArgs {
-    /// A folder of manifests, or one file
+    /// A directory of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     /// Show the origin of every field: file, line and column, and the patch or variable that set it
@@ -35,10 +35,11 @@ pub struct RenderArgs {
     /// Show the rendered files of this node instead, without their secrets
     #[arg(long, conflicts_with = "show_origin")]
     node: Option<String>,
-    /// With `--node`: as they are after these nodes were lost
+    /// With `--node`: render the files as they would be after the loss of these nodes
     #[arg(long, value_name = "NODE", value_delimiter = ',', requires = "node")]
     lost: Vec<String>,
-    /// Only this document with what it expands to; with `--node`, only the files of this Resource or Files document
+    /// Only this document and the documents generated from it; with `--node`, only the files of this Resource or Files
+    /// document
     #[arg(long, value_name = "NAME")]
     of: Option<String>,
     #[command(flatten)]
@@ -80,10 +81,10 @@ fn print_documents(args: &RenderArgs, sources: &[SourceFile]) -> Result<(), CliE
     }
 }
 
-/// Keeps the documents with this name, those that they expand to, and their address.
+/// Keeps only the documents called `name`, the documents generated from them, and the document `NAME-address`.
 fn retain_expansion_of(documents: &mut Vec<RenderedDocument>, name: &str) -> Result<(), CliError> {
-    let named = documents.iter().filter(|document| has_name(document, name));
-    let origins: Vec<_> = named.map(|document| document.origin.clone()).collect();
+    let named_documents = documents.iter().filter(|document| has_name(document, name));
+    let origins: Vec<_> = named_documents.map(|document| document.origin.clone()).collect();
     if origins.is_empty() {
         return Err(CliError::usage(format!("no document is called `{name}`")).hint("`hafen render` shows all"));
     }
@@ -97,7 +98,7 @@ fn has_name(document: &RenderedDocument, name: &str) -> bool {
 }
 
 fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
-    /// Lines longer than this do not move the column of origins to the right.
+    /// The origin comments are aligned in one column. Lines longer than this are ignored when that column is chosen.
     const MAX_ALIGNED_WIDTH: usize = 60;
     let mut text = String::new();
     for (index, document) in documents.iter().enumerate() {

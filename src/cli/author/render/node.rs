@@ -9,7 +9,8 @@ use hafen_plan as plan;
 use hafen_state::Membership;
 use hafen_whatif as whatif;
 
-/// Renders the files of a node. With `owner`, only those of that Resource or Files document.
+/// Renders the files of a node. If `owner` is the name of a Resource or Files document, renders only the files of that
+/// document.
 pub fn files_of_node(
     spec: &Spec,
     node: &str,

@@ -1,18 +1,19 @@
 //! Parses the faults given on the command line.
 //!
-//! Input → output: arguments → [`ScenarioFault`]s of things that the manifests define. An unknown name is refused with a
-//! suggestion of the most similar known one.
+//! Input → output: arguments → [`ScenarioFault`]s. Each node, resource or device must be defined in the manifests. An
+//! unknown name is refused with a suggestion of the most similar known one.
 
 use crate::error::{CliError, CliErrorKind};
 use hafen_model::scenario::{FailedOperation, ScenarioFault};
 use hafen_model::text::suggest;
 use hafen_model::{NodeRole, OpName, Spec};
 
-/// The most names that a hint lists.
+/// The maximum number of known names that an error hint lists.
 const MAX_LISTED_NAMES: usize = 20;
 
 /// The operations that `--fail` accepts.
-const FAILING_OPERATIONS: [OpName; 5] = [OpName::Monitor, OpName::Start, OpName::Stop, OpName::Promote, OpName::Demote];
+const FAILABLE_OPERATIONS: [OpName; 5] =
+    [OpName::Monitor, OpName::Start, OpName::Stop, OpName::Promote, OpName::Demote];
 
 /// Why the value of `--attribute` or `--fail` is not accepted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -26,10 +27,10 @@ pub enum ParseFaultError {
 }
 
 fn failing_operation_names() -> String {
-    FAILING_OPERATIONS.map(|operation| operation.to_string()).join(", ")
+    FAILABLE_OPERATIONS.map(|operation| operation.to_string()).join(", ")
 }
 
-/// The options for faults. All faults happen at the same time.
+/// The command-line options that inject faults. All faults happen at the same time.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct FaultArgs {
     /// This node loses its power
@@ -42,7 +43,7 @@ pub struct FaultArgs {
     /// This fencing device no longer answers
     #[arg(long, value_name = "DEVICE", value_delimiter = ',')]
     pub device_down: Vec<String>,
-    /// The network of the nodes' addresses with this number is down; 0 is the network of their first addresses
+    /// This network link is down; link 0 connects the first address of each node, link 1 the second, and so on
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub link_down: Vec<usize>,
     /// An agent sets this node attribute, such as `pingd=0@n1` for a gateway that n1 does not reach
@@ -85,7 +86,7 @@ impl std::str::FromStr for FailingOperationArg {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (resource, rest) = text.split_once(':').ok_or(ParseFaultError::MalformedOperation)?;
         let (name, node) = rest.split_once('@').ok_or(ParseFaultError::MalformedOperation)?;
-        let Some(operation) = FAILING_OPERATIONS.into_iter().find(|operation| operation.to_string() == name) else {
+        let Some(operation) = FAILABLE_OPERATIONS.into_iter().find(|operation| operation.to_string() == name) else {
             return Err(ParseFaultError::UnknownOperation(name.to_owned()));
         };
         Ok(Self { resource: resource.to_owned(), operation, node: node.to_owned() })
@@ -93,7 +94,8 @@ impl std::str::FromStr for FailingOperationArg {
 }
 
 impl FaultArgs {
-    /// The faults, with devices and links before nodes. Fails if the manifests do not define a name.
+    /// Converts the options to faults. Device and link faults come before node faults. Fails if an option names
+    /// something that the manifests do not define.
     pub fn to_faults(&self, spec: &Spec) -> Result<Vec<ScenarioFault>, CliError> {
         let mut faults = Vec::new();
         for device in &self.device_down {
@@ -101,11 +103,11 @@ impl FaultArgs {
             faults.push(ScenarioFault::DeviceDown(device.as_str().into()));
         }
         for &link in &self.link_down {
-            ensure_link(spec, link)?;
+            ensure_link_exists(spec, link)?;
             faults.push(ScenarioFault::LinkDown(link));
         }
         for AttributeArg { name, value, node } in &self.attribute {
-            ensure_member(spec, node)?;
+            ensure_cluster_member(spec, node)?;
             faults.push(ScenarioFault::Attribute {
                 node: node.as_str().into(),
                 name: name.clone(),
@@ -113,24 +115,24 @@ impl FaultArgs {
             });
         }
         for node in &self.node_down {
-            ensure_member(spec, node)?;
+            ensure_cluster_member(spec, node)?;
             faults.push(ScenarioFault::NodeDown(node.as_str().into()));
         }
-        for failing in &self.fail {
-            ensure_primitive(spec, &failing.resource)?;
-            ensure_member(spec, &failing.node)?;
+        for failing_operation in &self.fail {
+            ensure_single_resource(spec, &failing_operation.resource)?;
+            ensure_cluster_member(spec, &failing_operation.node)?;
             faults.push(ScenarioFault::Fail(FailedOperation {
-                resource: failing.resource.as_str().into(),
-                operation: failing.operation,
-                node: failing.node.as_str().into(),
+                resource: failing_operation.resource.as_str().into(),
+                operation: failing_operation.operation,
+                node: failing_operation.node.as_str().into(),
             }));
         }
         Ok(faults)
     }
 }
 
-/// Checks that some node has an address with this number.
-fn ensure_link(spec: &Spec, link: usize) -> Result<(), CliError> {
+/// Checks that a network link exists. Link N exists if some node has an entry at index N of its `addresses`.
+fn ensure_link_exists(spec: &Spec, link: usize) -> Result<(), CliError> {
     let link_count = spec.nodes.values().map(|node| node.addresses.len()).max().unwrap_or(0);
     if link < link_count {
         return Ok(());
@@ -143,8 +145,9 @@ fn ensure_link(spec: &Spec, link: usize) -> Result<(), CliError> {
     Err(CliError::new(CliErrorKind::NoSuchObject, format!("there is no link {link}: {existing_links}")))
 }
 
-/// Checks that a name is that of a single resource. For a group or a clone, the hint lists its members.
-fn ensure_primitive(spec: &Spec, name: &str) -> Result<(), CliError> {
+/// Checks that `name` is a single resource, not a group or a clone. For a group or a clone, the error hint lists its
+/// members.
+fn ensure_single_resource(spec: &Spec, name: &str) -> Result<(), CliError> {
     let Err(error) = ensure_known("resource", name, spec.resources.keys().map(|id| id.as_str())) else {
         return Ok(());
     };
@@ -158,7 +161,7 @@ fn ensure_primitive(spec: &Spec, name: &str) -> Result<(), CliError> {
 }
 
 /// Checks that a node exists and is a member of the cluster, not a remote node.
-fn ensure_member(spec: &Spec, name: &str) -> Result<(), CliError> {
+fn ensure_cluster_member(spec: &Spec, name: &str) -> Result<(), CliError> {
     let members = spec.nodes.iter().filter(|(_, node)| node.role != NodeRole::Remote);
     ensure_known("node", name, members.map(|(name, _)| name.as_str()))
 }

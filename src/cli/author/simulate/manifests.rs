@@ -1,7 +1,7 @@
-//! Loads manifests to simulate with, and the scenarios among them.
+//! Loads the manifests for a simulation, including their Scenario documents.
 //!
-//! Input → output: a path, or files → a spec. Problems in the manifests are printed on stderr. They are loaded for
-//! planning: an error that would only prevent a cluster from following them counts as a warning.
+//! Input → output: a path, or files → a spec. Problems in the manifests are printed on stderr. An error that blocks
+//! only deployment, not planning, counts as a warning.
 
 use crate::error::CliError;
 use crate::input::{manifest_dir, offline};
@@ -16,7 +16,7 @@ pub fn read_spec(path: &Path) -> Result<Spec, CliError> {
     Ok(spec)
 }
 
-/// Loads the files. Messages name `path` in the command that shows details.
+/// Loads the spec and the scenarios from manifest files. `path` is only used in the hint `hafen validate PATH`.
 pub fn load(files: &[SourceFile], path: &Path) -> Result<(Spec, Vec<Scenario>), CliError> {
     offline::load_for_planning(files, path, "there is nothing to simulate")
 }

@@ -45,7 +45,7 @@ use std::path::{Path, PathBuf};
   hafen simulate --suite scenarios/ -o junit > scenarios.xml
   hafen simulate --outages")]
 pub struct SimulateArgs {
-    /// A folder of manifests, or one file
+    /// A directory of manifests, or one file
     #[arg(default_value = ".")]
     path: PathBuf,
     #[command(flatten)]
@@ -54,7 +54,8 @@ pub struct SimulateArgs {
     survive: survive::SurviveArgs,
     #[command(flatten)]
     elsewhere: OfflineArgs,
-    /// Instead of single faults: play every Scenario below this folder, and compare its end with what it expects
+    /// Instead of single faults: play every Scenario below this directory, and compare each result with the expected
+    /// one
     #[arg(long, value_name = "DIR", conflicts_with_all = ["survive", "node_down", "fail", "device_down", "link_down", "attribute"])]
     suite: Option<PathBuf>,
     /// Instead of single faults: show how long each service is down at worst, if it fails or its node is lost
@@ -99,8 +100,8 @@ pub fn run(args: &SimulateArgs) -> Result<Exit, CliError> {
     }
     let placement_before = whatif::RunningResources::from_state(&state);
     let mut simulation = FaultSimulation::new(&spec, state);
-    let step_report = simulation.step(&faults);
-    let view = view::simulation_view(&spec, &[step_report], &placement_before, &simulation.result());
+    let step_events = simulation.step(&faults);
+    let view = view::simulation_view(&spec, &[step_events], &placement_before, &simulation.result());
     print_view(args, &view, || text::format_simulation(&view))?;
     Ok(Exit::from_answer(text::can_everything_run(&view)))
 }

@@ -15,7 +15,7 @@ use hafen_state::State;
 use hafen_whatif::{self as whatif, RunningResources};
 use std::path::{Path, PathBuf};
 
-/// Reads the manifests below `manifests_dir` and the scenarios below `suite_dir`, which may be inside the first.
+/// Reads the manifests below `manifests_dir` and the scenarios below `suite_dir`, which may be inside `manifests_dir`.
 pub fn read_suite(manifests_dir: &Path, suite_dir: &Path) -> Result<(Spec, Vec<Scenario>), CliError> {
     let mut files = manifest_dir::read_tree(manifests_dir).map_err(CliError::could_not_tell)?;
     let suite_prefix = match canonicalize(suite_dir)?.strip_prefix(canonicalize(manifests_dir)?) {
@@ -65,10 +65,10 @@ pub fn run_scenarios(spec: &Spec, state: &State, scenarios: &[Scenario]) -> Suit
     SuiteView { passed: passed as u32, failed: (views.len() - passed) as u32, scenarios: views, ..SuiteView::default() }
 }
 
-/// The results as text for people. Failed scenarios include what happened.
-pub fn format_text(view: &SuiteView) -> String {
+/// The results as text for people. For a failed scenario, the text also lists the simulated events.
+pub fn format_text(suite_view: &SuiteView) -> String {
     let mut text = String::new();
-    for scenario in &view.scenarios {
+    for scenario in &suite_view.scenarios {
         let location = term::dim(&scenario.at);
         if scenario.passed {
             text += &format!("{}  {}  {location}\n", term::style_success("ok"), scenario.name);
@@ -83,21 +83,21 @@ pub fn format_text(view: &SuiteView) -> String {
             text.push('\n');
         }
     }
-    let failed = format!("{} failed", view.failed);
-    let failed = if view.failed == 0 { failed } else { term::style_error(&failed) };
-    text += &format!("{} passed, {failed}\n", view.passed);
+    let failed_text = format!("{} failed", suite_view.failed);
+    let failed_text = if suite_view.failed == 0 { failed_text } else { term::style_error(&failed_text) };
+    text += &format!("{} passed, {failed_text}\n", suite_view.passed);
     text
 }
 
 /// A JUnit report with one test case per scenario. `view` is the result of running `scenarios`.
-pub fn format_junit(scenarios: &[Scenario], view: &SuiteView) -> String {
-    let total = view.scenarios.len();
+pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
+    let total = suite_view.scenarios.len();
     let mut text = format!(
         "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites>\n  <testsuite name=\"hafen simulate\" \
          tests=\"{total}\" failures=\"{}\" errors=\"0\" skipped=\"0\">\n",
-        view.failed
+        suite_view.failed
     );
-    for (definition, scenario) in scenarios.iter().zip(&view.scenarios) {
+    for (definition, scenario) in scenarios.iter().zip(&suite_view.scenarios) {
         let Origin { file, line, .. } = &definition.origin;
         text += &format!(
             "    <testcase classname=\"hafen.scenario\" name=\"{}\" file=\"{}\" line=\"{line}\"",
@@ -114,7 +114,7 @@ pub fn format_junit(scenarios: &[Scenario], view: &SuiteView) -> String {
     text + "  </testsuite>\n</testsuites>\n"
 }
 
-/// Escapes a text as the value of an XML attribute.
+/// Escapes a string as the value of an XML attribute.
 fn escape_attribute(text: &str) -> String {
     text.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;").replace('\n', "&#10;")
 }

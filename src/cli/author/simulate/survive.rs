@@ -1,7 +1,7 @@
-//! `--survive K`: tries every loss of up to K things.
+//! `--survive K`: simulates every simultaneous loss of up to K components (nodes, racks, links, fencing devices).
 //!
-//! Input → output: a cluster, and the kinds of things that can be lost → the losses that it does not survive, as text
-//! or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
+//! Input → output: a cluster, and the kinds of components that can be lost → the losses that the cluster does not
+//! survive, as text or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
 
 use super::{text, view};
 use crate::error::CliError;
@@ -15,12 +15,13 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-/// The most threads to start: more than this hardly make the search faster.
+/// The maximum number of worker threads. More threads hardly speed up the search.
 const MAX_THREADS: usize = 64;
 /// The shortest time between two updates of the progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_BAR_WIDTH: usize = 30;
-/// How many losses with the same effect the text lists by name.
+/// Combinations of lost components that have the same effect are reported together. The text lists at most this many of
+/// them.
 const MAX_LISTED_LOSSES: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -42,7 +43,7 @@ pub enum LossKindArg {
     Nodes,
     /// All nodes with the same value of the rack label
     Racks,
-    /// The network of all addresses with the same number
+    /// Network links; link 0 connects the first address of each node, link 1 the second, and so on
     Links,
     Devices,
 }
@@ -59,7 +60,7 @@ impl From<LossKindArg> for ComponentKind {
 }
 
 impl SurviveArgs {
-    /// What to try. `None` without `--survive`.
+    /// The options that select which losses to simulate. `None` if `--survive` was not given.
     pub fn survey_options(&self) -> Option<SurveyOptions> {
         let mut options = SurveyOptions::all_kinds(usize::from(self.survive?));
         options.rack_label.clone_from(&self.rack_label);
@@ -70,7 +71,7 @@ impl SurviveArgs {
     }
 }
 
-/// Tries every loss, and returns those that the cluster does not survive.
+/// Simulates every combination of lost components, and returns the combinations that the cluster does not survive.
 pub fn survey(spec: &Spec, state: &State, options: &SurveyOptions) -> Result<SurvivalView, CliError> {
     let survival = whatif::survey(spec, state, options, &run_on_all_cores).map_err(|error| {
         CliError::could_not_tell(error).hint("take fewer at once, or only some kinds: `--among nodes`")
@@ -83,23 +84,23 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
     let thread_count =
         std::thread::available_parallelism().map_or(1, usize::from).min(MAX_THREADS).min(job_count.max(1));
     let next_job = AtomicUsize::new(0);
-    let finished = AtomicUsize::new(0);
+    let finished_count = AtomicUsize::new(0);
     let shows_progress = std::io::stderr().is_terminal();
-    let last_drawn = Mutex::new(Instant::now());
+    let last_drawn_at = Mutex::new(Instant::now());
     let worker = || loop {
         let job_index = next_job.fetch_add(1, Ordering::Relaxed);
         if job_index >= job_count {
             return;
         }
         job(job_index);
-        let finished = finished.fetch_add(1, Ordering::Relaxed) + 1;
+        let finished_count = finished_count.fetch_add(1, Ordering::Relaxed) + 1;
         if shows_progress
-            && let Ok(mut last_drawn) = last_drawn.try_lock()
-            && last_drawn.elapsed() >= REDRAW_INTERVAL
+            && let Ok(mut last_drawn_at) = last_drawn_at.try_lock()
+            && last_drawn_at.elapsed() >= REDRAW_INTERVAL
         {
-            *last_drawn = Instant::now();
+            *last_drawn_at = Instant::now();
             // Ignore a failed write: the bar is not important.
-            let _ = write!(std::io::stderr(), "\r{}", format_progress_bar(finished, job_count));
+            let _ = write!(std::io::stderr(), "\r{}", format_progress_bar(finished_count, job_count));
         }
     };
     std::thread::scope(|scope| {
@@ -114,10 +115,10 @@ pub fn run_on_all_cores(job_count: usize, job: &(dyn Fn(usize) + Sync)) {
     }
 }
 
-fn format_progress_bar(finished: usize, job_count: usize) -> String {
-    let filled_width = finished * PROGRESS_BAR_WIDTH / job_count.max(1);
+fn format_progress_bar(finished_count: usize, job_count: usize) -> String {
+    let filled_width = finished_count * PROGRESS_BAR_WIDTH / job_count.max(1);
     format!(
-        "[{}{}] {finished} of {job_count} tried",
+        "[{}{}] {finished_count} of {job_count} tried",
         "#".repeat(filled_width),
         "-".repeat(PROGRESS_BAR_WIDTH - filled_width)
     )
@@ -157,45 +158,46 @@ fn unplaced_views(spec: &Spec, resources: &[whatif::UnplacedResource]) -> Vec<Ho
 }
 
 /// The result as text for people.
-pub fn format_text(view: &SurvivalView) -> String {
+pub fn format_text(survival: &SurvivalView) -> String {
     let mut text = String::new();
-    if !view.homeless_before.is_empty() {
+    if !survival.homeless_before.is_empty() {
         text += &format!(
             "{}\n{}\n",
             term::style_error(text::NEVER_PLACED_TITLE),
-            text::format_unplaced(&view.homeless_before, "  ")
+            text::format_unplaced(&survival.homeless_before, "  ")
         );
     }
-    if !view.without_quorum.is_empty() {
+    if !survival.without_quorum.is_empty() {
         text += &format!("{}\n", term::style_error("no quorum without"));
-        for loss in &view.without_quorum {
+        for loss in &survival.without_quorum {
             text += &format!("  {}\n", loss.lost.join(", "));
         }
         text.push('\n');
     }
-    for loss in &view.found {
+    for loss in &survival.found {
         text += &format!("{} {}\n", term::style_error("no home without"), term::bold(&loss.lost.join(", ")));
         if !loss.same.is_empty() {
-            let listed: Vec<String> =
+            let listed_losses: Vec<String> =
                 loss.same.iter().take(MAX_LISTED_LOSSES).map(|lost_parts| lost_parts.join(", ")).collect();
-            let omitted = loss.same.len().saturating_sub(MAX_LISTED_LOSSES);
-            let omitted_note = if omitted > 0 { format!("; and {omitted} more") } else { String::new() };
-            text += &format!("  {}\n", term::dim(&format!("the same without: {}{omitted_note}", listed.join("; "))));
+            let omitted_count = loss.same.len().saturating_sub(MAX_LISTED_LOSSES);
+            let omitted_note = if omitted_count > 0 { format!("; and {omitted_count} more") } else { String::new() };
+            text +=
+                &format!("  {}\n", term::dim(&format!("the same without: {}{omitted_note}", listed_losses.join("; "))));
         }
         text += &text::format_unplaced(&loss.homeless, "  ");
         text.push('\n');
     }
-    let quantifier = if view.survives { "any" } else { "every" };
-    let subject = match view.survive {
+    let quantifier = if survival.survives { "any" } else { "every" };
+    let subject = match survival.survive {
         1 => format!("{quantifier} single loss"),
         count => format!("{quantifier} loss of {count}"),
     };
-    if view.survives {
+    if survival.survives {
         text += &term::style_success(&format!("survives {subject}"));
     } else {
         text += &term::style_error(&format!("does not survive {subject}"));
     }
-    let losses = term::pluralize(view.losses as usize, "loss", "losses");
-    text += &term::dim(&format!("  ({losses}, {} planned for; the others come to the same)\n", view.tried));
+    let losses = term::pluralize(survival.losses as usize, "loss", "losses");
+    text += &term::dim(&format!("  ({losses}, {} planned for; the others come to the same)\n", survival.tried));
     text
 }

@@ -4,29 +4,29 @@ use crate::print::term;
 use hafen_api::types::{HomelessView, LackView, SimulationView, StoryLine, StoryWord};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The title of the resources that never had a node.
+/// The heading above the resources that have no node to run on even before any fault.
 pub const NEVER_PLACED_TITLE: &str = "no home, although nothing is lost";
 
-/// What happens, where everything runs at the end, and which resources have no node.
+/// Formats a simulation as text: the events, where each resource runs at the end, and which resources have no node.
 pub fn format_simulation(view: &SimulationView) -> String {
     let has_several_steps = view.story.last().is_some_and(|line| line.step > 1);
-    let rows: Vec<Vec<String>> = view.story.iter().map(|line| story_row(line, has_several_steps)).collect();
+    let rows: Vec<Vec<String>> = view.story.iter().map(|line| event_row(line, has_several_steps)).collect();
     let mut text = format!("{}\n{}", term::bold("what happens"), term::format_table(&rows));
     text += &format_end_state(view);
     text
 }
 
-fn story_row(line: &StoryLine, has_several_steps: bool) -> Vec<String> {
-    let number = if has_several_steps { format!("{}.{}", line.step, line.round) } else { line.round.to_string() };
+fn event_row(line: &StoryLine, has_several_steps: bool) -> Vec<String> {
+    let round_label = if has_several_steps { format!("{}.{}", line.step, line.round) } else { line.round.to_string() };
     let node_text = match (line.what, &line.node) {
         (StoryWord::Fence, Some(executor)) => format!("by {executor}"),
         (_, Some(node)) => format!("on {node}"),
         (_, None) => String::new(),
     };
-    vec![number, story_label(line.what), line.object.clone(), node_text, line.reason.clone()]
+    vec![round_label, event_label(line.what), line.object.clone(), node_text, line.reason.clone()]
 }
 
-fn story_label(kind: StoryWord) -> String {
+fn event_label(kind: StoryWord) -> String {
     match kind {
         StoryWord::Fault => term::style_error("fault"),
         StoryWord::Nothing => term::dim("nothing"),
@@ -53,7 +53,7 @@ pub fn can_everything_run(view: &SimulationView) -> bool {
     view.quorum.kept && view.homeless.is_empty() && view.homeless_before.is_empty()
 }
 
-/// The nodes of the resources that moved, and the number of those that did not.
+/// Formats a table of the resources that moved, with their final nodes. A last line counts the resources that stayed.
 fn format_placements(view: &SimulationView) -> String {
     let mut text = String::new();
     let mut nodes_by_resource: BTreeMap<&str, Vec<String>> = BTreeMap::new();
@@ -77,11 +77,11 @@ fn format_placements(view: &SimulationView) -> String {
     if !rows.is_empty() {
         text += &format!("\n{}\n{}", term::bold("what is elsewhere in the end"), term::format_table(&rows));
     }
-    let stayed_count = nodes_by_resource.len() - moved_resources.len();
-    if stayed_count > 0 {
+    let unmoved_count = nodes_by_resource.len() - moved_resources.len();
+    if unmoved_count > 0 {
         text += &format!(
             "\n{}\n",
-            term::dim(&term::pluralize(stayed_count, "resource stays where it was", "resources stay where they were"))
+            term::dim(&term::pluralize(unmoved_count, "resource stays where it was", "resources stay where they were"))
         );
     }
     text
@@ -114,7 +114,7 @@ fn format_end_state(view: &SimulationView) -> String {
     text
 }
 
-/// The resources that cannot run as they should, and for each the reasons.
+/// Formats the resources that cannot be placed as requested, each with the reasons.
 pub fn format_unplaced(resources: &[HomelessView], indent: &str) -> String {
     let mut text = String::new();
     for unplaced in resources {

@@ -15,7 +15,7 @@ use std::time::Duration;
 
 /// The time between two updates of `--watch`.
 const REDRAW_INTERVAL: Duration = Duration::from_secs(1);
-/// The smallest number of digits that may stand for a revision.
+/// The minimum length of an abbreviated commit id.
 const MIN_REVISION_DIGITS: usize = 4;
 
 /// Show the status of the cluster
@@ -59,7 +59,7 @@ pub async fn run(args: &StatusArgs, context: &CliContext) -> Result<Exit, CliErr
         return report_revision(&status, revision);
     }
     print_status(&status, args.format.output)?;
-    Ok(exit_for_health(status.health))
+    Ok(exit_code_for_health(status.health))
 }
 
 fn print_status(status: &StatusView, format: OutputFormat) -> Result<(), CliError> {
@@ -112,11 +112,11 @@ fn report_revision(status: &StatusView, revision: &str) -> Result<Exit, CliError
     Ok(Exit::No)
 }
 
-fn is_abbreviation(digits: &str, revision: &str) -> bool {
-    digits.len() >= MIN_REVISION_DIGITS && revision.starts_with(digits)
+fn is_abbreviation(abbreviation: &str, revision: &str) -> bool {
+    abbreviation.len() >= MIN_REVISION_DIGITS && revision.starts_with(abbreviation)
 }
 
-fn exit_for_health(health: Health) -> Exit {
+fn exit_code_for_health(health: Health) -> Exit {
     match health {
         Health::Healthy | Health::Converging | Health::Unconfigured => Exit::Ok,
         Health::Degraded => Exit::No,

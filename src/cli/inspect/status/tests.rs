@@ -233,7 +233,7 @@ fn a_drain_is_stuck_on_a_failed_stop_but_not_on_a_missing_destination() {
 #[test]
 fn exit_codes_follow_the_verdict() {
     let codes = [Health::Healthy, Health::Converging, Health::Unconfigured, Health::Degraded, Health::NoQuorum];
-    assert_eq!(codes.map(|health| exit_for_health(health) as u8), [0, 0, 0, 1, 106]);
+    assert_eq!(codes.map(|health| exit_code_for_health(health) as u8), [0, 0, 0, 1, 106]);
 }
 
 #[test]

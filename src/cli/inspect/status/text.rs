@@ -46,31 +46,32 @@ fn summary_line(status: &StatusView) -> String {
     format!("{cluster}{line}\n")
 }
 
-/// The target, and the node from whose point of view the status is.
+/// The second line of the status: the target commit, and the node that reports this status.
 fn target_line(status: &StatusView) -> String {
-    let mut viewpoint = format!("as {} sees it, leader {}", status.node, status.leader.as_deref().unwrap_or("none"));
+    let mut reporter_text =
+        format!("as {} sees it, leader {}", status.node, status.leader.as_deref().unwrap_or("none"));
     if status.generation > 0 {
-        viewpoint += &format!(", generation {}", status.generation);
+        reporter_text += &format!(", generation {}", status.generation);
     }
-    let Some(target) = &status.target else { return format!("{}\n", term::dim(&viewpoint)) };
+    let Some(target) = &status.target else { return format!("{}\n", term::dim(&reporter_text)) };
     let mut parts = vec![format!("target {} from {}", short_revision(&target.revision), target.by)];
     if let Some(signature) = &target.signature {
         parts.push(signature.words());
     }
     parts.push(format!("accepted {} ago", term::format_age(status.now_ms, target.accepted_ms)));
     parts.extend(describe_trial(status));
-    format!("{}; {}\n", parts.join(", "), term::dim(&viewpoint))
+    format!("{}; {}\n", parts.join(", "), term::dim(&reporter_text))
 }
 
-/// How long the target is still on trial, or how its trial ended. None if it needs no confirmation.
+/// How long the target is still on trial, or how its trial ended. `None` if the target needs no confirmation.
 fn describe_trial(status: &StatusView) -> Option<String> {
     let rollout = &status.rollout;
     match rollout.trial {
         TrialView::Off => None,
         TrialView::On | TrialView::Returned => {
-            let remaining = term::format_age(rollout.until_ms?, status.now_ms);
+            let remaining_time = term::format_age(rollout.until_ms?, status.now_ms);
             let confirmation = if rollout.needs_operator() { "`hafen confirm`" } else { "confirmed when healthy" };
-            Some(format!("on trial for another {remaining} ({confirmation})"))
+            Some(format!("on trial for another {remaining_time} ({confirmation})"))
         }
         TrialView::Passed => Some("confirmed".to_owned()),
         TrialView::Failed => Some("not confirmed in time".to_owned()),
@@ -115,7 +116,7 @@ fn describe_link(link: &LinkView) -> String {
     })
 }
 
-/// The word for a verdict, coloured.
+/// The coloured label for the planner's verdict on an instance: ok, acting, waiting or blocked.
 pub fn verdict_label(verdict: Verdict) -> String {
     match verdict {
         Verdict::Keep => term::style_success("ok"),
@@ -146,7 +147,7 @@ fn resource_row(row: &ResourceView, status: &StatusView) -> Row {
 /// The phase of an instance, or its role if it is running.
 fn describe_phase(row: &ResourceView, status: &StatusView) -> String {
     let Some(phase) = &row.phase else { return "-".to_owned() };
-    // A silent node may still run the resource, so do not claim that it runs or that it does not.
+    // The node's heartbeats are missing, so it is unknown whether the resource still runs there.
     if let Some(last_known_ms) = row.last_known_ms {
         return format!("may run, as of {} ago", term::format_age(status.now_ms, last_known_ms));
     }
@@ -159,17 +160,20 @@ fn describe_phase(row: &ResourceView, status: &StatusView) -> String {
     }
 }
 
-/// The answering node does not count even if it is suspect, because it knows what it runs.
+/// Whether the instance is active on a suspect node. The node that reports this status is excluded even if it is
+/// suspect, because it knows what it runs.
 fn is_on_suspect_node(row: &ResourceView, status: &StatusView) -> bool {
     status.nodes.iter().any(|node| {
         node.membership == MembershipView::Suspect && node.name != status.node && row.is_active_on(&node.name)
     })
 }
 
-/// The reason for the verdict and the failures of an instance. Empty if there is nothing unusual.
+/// The last column of an instance's row: why it is not as desired, and how often it failed. Empty if there is nothing
+/// unusual.
 fn resource_remarks(row: &ResourceView) -> String {
     let mut remarks = Vec::new();
-    // An instance that an operator stopped is settled too, but its reason says who did that and until when.
+    // An instance that an operator stopped needs no action either. Show its reason anyway, because it says who stopped
+    // the instance and until when.
     let is_unremarkable = row.verdict.is_as_desired() || (row.is_settled() && row.phase.is_some());
     if !is_unremarkable && !row.verdict.reason.is_empty() {
         remarks.push(row.verdict.reason.clone());
@@ -193,27 +197,30 @@ fn fencing_row(attempt: &FencingView, now_ms: u64) -> Row {
     vec![attempt.node.clone(), format!("{outcome}{error}"), format!("{age} ago"), detail, attempt.reason.clone()]
 }
 
-/// One row for the fencing levels that were never tested. The other levels are grouped by who vouches for them, each
-/// with the age of that statement.
+/// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. The trusted fencing
+/// levels get one row for each author and reason, and show how long ago they became trusted.
 fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
-    let mut untested = Vec::new();
-    let mut trusted: BTreeMap<String, Vec<String>> = BTreeMap::new();
+    let mut untested_levels = Vec::new();
+    let mut trusted_levels_by_attribution: BTreeMap<String, Vec<String>> = BTreeMap::new();
     for node in &status.nodes {
         for level in &node.fencing {
             let name = format!("{} level {}", node.name, level.level);
             let Some(trust) = &level.trust else {
-                untested.push(name);
+                untested_levels.push(name);
                 continue;
             };
             let age = term::format_age(status.now_ms, trust.at_ms);
-            trusted.entry(attribution(&trust.by, &trust.reason)).or_default().push(format!("{name} {age} ago"));
+            trusted_levels_by_attribution
+                .entry(attribution(&trust.by, &trust.reason))
+                .or_default()
+                .push(format!("{name} {age} ago"));
         }
     }
     let mut rows = Vec::new();
-    if !untested.is_empty() {
-        rows.push(vec![term::style_warning("never tested"), String::new(), untested.join(", ")]);
+    if !untested_levels.is_empty() {
+        rows.push(vec![term::style_warning("never tested"), String::new(), untested_levels.join(", ")]);
     }
-    for (attribution, levels) in trusted {
+    for (attribution, levels) in trusted_levels_by_attribution {
         rows.push(vec![term::style_success("trusted"), attribution, levels.join(", ")]);
     }
     rows
@@ -224,10 +231,11 @@ fn attribution(by: &str, reason: &str) -> String {
     if reason.is_empty() { format!("by {by}") } else { format!("by {by}: {reason}") }
 }
 
-/// One row for each failure of a fencing device, and one row for all devices that the answering node can use.
+/// One row for each failure of a fencing device, and one row for all devices that the node reporting this status can
+/// use.
 fn device_rows(status: &StatusView) -> Vec<Row> {
     let mut rows = Vec::new();
-    let mut usable = Vec::new();
+    let mut usable_devices = Vec::new();
     for device in &status.devices {
         for fault in &device.failing {
             rows.push(vec![
@@ -240,11 +248,11 @@ fn device_rows(status: &StatusView) -> Vec<Row> {
         if let Some(checked_ms) = device.checked_ms
             && device.failing.iter().all(|fault| fault.node != status.node)
         {
-            usable.push(format!("{} {} ago", device.name, term::format_age(status.now_ms, checked_ms)));
+            usable_devices.push(format!("{} {} ago", device.name, term::format_age(status.now_ms, checked_ms)));
         }
     }
-    if !usable.is_empty() {
-        rows.push(vec![term::style_success("ok"), format!("checked by {}", status.node), usable.join(", ")]);
+    if !usable_devices.is_empty() {
+        rows.push(vec![term::style_success("ok"), format!("checked by {}", status.node), usable_devices.join(", ")]);
     }
     rows
 }
@@ -285,7 +293,7 @@ fn alarm_rows(status: &StatusView) -> Vec<Row> {
     rows
 }
 
-/// Shows only refused webhooks, because accepted ones need no attention.
+/// The row about refused webhook requests. `None` if none was refused, because accepted requests need no attention.
 fn webhook_row(status: &StatusView) -> Option<Row> {
     let webhook = status.webhook.as_ref()?;
     let last_refusal = webhook.last_refusal.as_ref()?;
@@ -294,8 +302,9 @@ fn webhook_row(status: &StatusView) -> Option<Row> {
     Some(vec![term::style_warning("refused"), count, age, last_refusal.why.clone()])
 }
 
-/// The problems that the summary does not name. That of a degraded cluster names the first one.
+/// One row for each problem that the summary line does not show. The summary line of a degraded cluster shows the first
+/// problem.
 fn other_problem_rows(status: &StatusView) -> Vec<Row> {
-    let in_summary = if status.health == Health::Degraded { 1 } else { 0 };
-    status.problems.iter().skip(in_summary).map(|problem| vec![problem.clone()]).collect()
+    let count_in_summary = if status.health == Health::Degraded { 1 } else { 0 };
+    status.problems.iter().skip(count_in_summary).map(|problem| vec![problem.clone()]).collect()
 }

@@ -11,14 +11,14 @@ use nix::sys::termios::{self, SetArg, Termios};
 use std::io::{IsTerminal, Read, Write};
 use tokio::sync::mpsc;
 
-/// Ctrl-], as in telnet and virsh.
+/// The key that closes the console: Ctrl-], as in telnet and virsh.
 const ESCAPE_KEY: u8 = 0x1d;
 const DISCONNECTED_MESSAGE: &str = "the connection has ended; `hafen vm list` shows where the guest is";
 
 /// Open the serial line of a guest, on whichever node it runs
 ///
-/// Ctrl-] ends it. It also ends when the guest moves or stops. `hafen events` names who opened it. The screen is in the
-/// browser: `hafen login`.
+/// Ctrl-] closes the console. It also closes when the guest moves or stops. `hafen events` shows who opened it. To see
+/// the guest's screen, use the web console (`hafen login`).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen vm console shop
@@ -35,7 +35,7 @@ pub struct VmConsoleArgs {
 struct RawTerminal(Termios);
 
 impl RawTerminal {
-    /// None if standard input is not a terminal.
+    /// Switches the terminal to raw mode. Returns `None` if standard input is not a terminal.
     fn enable() -> Option<Self> {
         let original_mode = termios::tcgetattr(std::io::stdin()).ok()?;
         let mut raw_mode = original_mode.clone();
@@ -81,8 +81,8 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
 }
 
 /// Sends standard input to an open console. Returns when the user closes the console.
-async fn forward_input(args: &VmConsoleArgs, client: &Client, id: &str) -> Result<(), CliError> {
-    let path = format!("/v1/consoles/{id}");
+async fn forward_input(args: &VmConsoleArgs, client: &Client, console_id: &str) -> Result<(), CliError> {
+    let path = format!("/v1/consoles/{console_id}");
     let mut input = read_stdin_in_background();
     while let Some(mut bytes) = input.recv().await {
         // VNC is a binary protocol, in which the escape key has no special meaning.
@@ -95,7 +95,8 @@ async fn forward_input(args: &VmConsoleArgs, client: &Client, id: &str) -> Resul
         }
         client.send_bytes(&path, bytes).await?;
     }
-    // The end of the input means that a VNC viewer has exited. A script on the serial line may still read the output.
+    // Standard input has ended. With `--screen`, the VNC viewer has exited, so close the console. On the serial line,
+    // keep it open, because a script may still read the guest's output.
     if args.screen { Ok(()) } else { std::future::pending().await }
 }
 

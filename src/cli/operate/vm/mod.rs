@@ -3,7 +3,7 @@
 mod console;
 
 use super::effect::POLL_INTERVAL;
-use super::request::{OperationOptions, WaitOptions, run_operation};
+use super::request::{OperationOptions, WaitForEffectArgs, run_operation};
 use super::{restart, stop};
 use crate::error::{CliError, CliErrorKind, Exit};
 use crate::print::term;
@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 
 /// List, start and stop virtual machines, open their consoles, and look after their disks
 ///
-/// `hafen move`, `drain`, `status` and `why` know guests as they know every resource.
+/// `hafen move`, `drain`, `status` and `why` treat guests like any other resource.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   hafen vm list
@@ -29,7 +29,7 @@ pub struct VmArgs {
 
 #[derive(Debug, clap::Subcommand)]
 enum VmSubcommand {
-    /// List the guests: where they run, their disks, and what waits for their next start
+    /// List the guests: where they run, their disks, and the changes that take effect at their next start
     #[command(after_help = "Examples:\n  hafen vm list\n  hafen vm list -o json")]
     List(OutputFormatArgs),
     /// Start a guest that was stopped with `hafen vm stop`
@@ -38,43 +38,44 @@ enum VmSubcommand {
     /// Shut a guest down, and switch it off after its `shutdownTimeout`
     #[command(long_about = None, after_help = "Examples:\n  hafen vm stop wiki --until 18:00")]
     Stop(stop::StopArgs),
-    /// Shut a guest down and start it again, with the changes that wait for that
+    /// Shut a guest down and start it again, which applies pending changes
     #[command(long_about = None, after_help = "Examples:\n  hafen vm reboot wiki --dry-run")]
     Reboot(restart::RestartArgs),
     Console(console::VmConsoleArgs),
-    /// List disks, destroy kept ones, and decide which data counts
+    /// List disks, destroy those of removed guests, and choose between disk replicas
     #[command(subcommand, after_help = "Examples:\n  hafen vm disk list")]
     Disk(DiskSubcommand),
 }
 
 #[derive(Debug, clap::Subcommand)]
 enum DiskSubcommand {
-    /// List the disks, also the kept ones of removed guests
+    /// List the disks, including those left over from removed guests
     #[command(after_help = "Examples:\n  hafen vm disk list")]
     List(OutputFormatArgs),
     /// Destroy a disk that no document names any more. This cannot be undone
     ///
-    /// On a terminal it asks for the name of the disk. Without one, an adopted disk needs `--yes`.
+    /// On a terminal, the command asks you to type the name of the disk. Without a terminal, a disk from
+    /// `hafen vm disk adopt` needs `--yes`.
     #[command(after_help = "Examples:\n  hafen vm disk destroy old-root --dry-run\n  hafen vm disk destroy old-root")]
     Destroy {
         #[command(flatten)]
         disk_args: DiskArgs,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(long)]
         yes: bool,
         #[command(flatten)]
-        wait: WaitOptions,
+        wait: WaitForEffectArgs,
     },
-    /// Let one copy count although the other, which is lost, may be newer. The newer writes are lost
+    /// Continue with one disk replica although the other, lost replica may be newer. The newer writes are lost
     #[command(after_help = "Examples:\n  hafen vm disk accept shop-root --on n2 --dry-run")]
     Accept {
         #[command(flatten)]
         disk_args: DiskArgs,
-        /// The node whose copy counts
+        /// The node with the disk replica to continue with
         #[arg(long, value_name = "NODE")]
         on: String,
     },
-    /// Use a file or volume that this cluster did not make, with its data
+    /// Take over an existing file or volume that this cluster did not create, and keep its data
     #[command(after_help = "Examples:\n  hafen vm disk adopt shop-root")]
     Adopt(DiskArgs),
 }
@@ -131,11 +132,13 @@ impl DiskArgs {
     }
 }
 
-/// On a terminal, asks the operator to type the name of the disk. Without one, only an adopted disk needs `--yes`, so
-/// that existing scripts keep working.
+/// Gets the operator's confirmation to destroy a disk. On a terminal, the operator must type the name of the disk.
+/// Without a terminal, `--yes` is required only for an adopted disk (one that hafen did not create), so that existing
+/// scripts keep working.
 async fn confirm_destroy(context: &CliContext, name: &str) -> Result<(), CliError> {
     let status: StatusView = context.client()?.get("/v1/status", &[]).await?;
-    // The daemon refuses any other disk, and says why.
+    // Only a disk that no manifest names any more can be destroyed. For any other disk, skip the prompt: the daemon
+    // refuses the request and says why.
     let Some(disk) = status.disks.iter().find(|disk| disk.name == name && disk.kept_since_ms.is_some()) else {
         return Ok(());
     };
