@@ -2,14 +2,15 @@
 //!
 //! Input: a text that does not begin like XML. Output: a description of its format, for an error message.
 
-/// Each format, with typical starts of its lines. The first match counts: `corosync.conf` has lines with `node` too.
+/// The description of each known format, and line prefixes that identify it. The first matching format wins. The order
+/// matters, because `corosync.conf` also has lines that begin with `node`.
 const KNOWN_FORMATS: [(&str, &[&str]); 4] = [
     ("the output of `crm_mon`", &["Cluster Summary:", "Cluster name:", "Stack:"]),
     ("the output of `pcs config`", &["Cluster Name:", "Corosync Nodes:", "Pacemaker Nodes:", "pcs "]),
     ("`corosync.conf`, which has no resources", &["totem", "nodelist"]),
     ("the text of crmsh", &["node ", "primitive ", "group ", "ms ", "clone ", "location ", "property "]),
 ];
-/// How many lines to look at.
+/// How many lines at the start of a file are inspected to detect its format.
 const MAX_SNIFFED_LINES: usize = 200;
 
 pub(super) fn describe_format(text: &str) -> &'static str {

@@ -1,12 +1,13 @@
 //! Imports a Pacemaker cluster: converts its CIB to a spec and a state of hafen.
 //!
-//! Answers: what is configured there, what condition the cluster is in, and what has no counterpart in hafen. Input:
-//! the XML and the time. Output: a [`CibImport`]: [`Spec`], [`State`] and a list of [`ImportLoss`]es.
+//! The import finds out what is configured, what state the cluster is in, and what has no counterpart in hafen. Input:
+//! the XML and the current time. Output: a [`CibImport`]: [`Spec`], [`State`] and a list of [`ImportLoss`]es.
 //!
-//! Invariants: total (no input makes it panic); deterministic. Everything in the CIB that has no part in the result is
-//! reported as a loss, unless `vocabulary` gives the reason why this is not necessary.
+//! Invariants: no input causes a panic, and the result is deterministic. Everything in the CIB that the import ignores
+//! is reported as a loss, unless `known_names` lists it as harmless.
 //!
-//! Deliberately absent: planning. An imported state repeats what the CIB says; it is no evidence.
+//! Deliberately absent: planning. An imported state only repeats what the CIB says. It is never used as evidence that a
+//! service is down.
 //!
 //! The modules, in reading order:
 //!
@@ -15,11 +16,12 @@
 //! - `values` parses single values.
 //! - `config` reads the `configuration` section into a spec.
 //! - `status` reads the `status` section into a state.
-//! - `unsupported` reports what `vocabulary` does not list, and `loss` collects everything that is left out.
+//! - `unsupported` reports what `known_names` does not list, and `loss` collects everything that is left out.
 //! - `manifests` writes the spec as documents.
 
 mod config;
 mod detect_format;
+mod known_names;
 mod loss;
 pub mod manifests;
 mod renames;
@@ -28,7 +30,6 @@ mod status;
 mod tests;
 mod unsupported;
 mod values;
-mod vocabulary;
 mod xml;
 
 pub use config::constraints::SetConstraints;
@@ -62,9 +63,10 @@ pub struct CibImport {
     pub spec: Spec,
     pub state: State,
     pub losses: Vec<ImportLoss>,
-    /// Orders and colocations that the CIB defines with sets.
+    /// The order and colocation constraints that use resource sets, in their original form.
     pub sets: SetConstraints,
-    /// Temporary constraints that tools wrote. They are in the spec, because they are in force now.
+    /// Temporary constraints, such as those of `crm_resource --move`. `spec` includes them, because they are in force
+    /// now.
     pub transient_constraints: Vec<TransientConstraint>,
 }
 
@@ -77,7 +79,7 @@ impl CibImport {
         spec
     }
 
-    /// The state that belongs to [`CibImport::permanent_spec`]: moves and bans are overrides in it.
+    /// The state to use with [`CibImport::permanent_spec`]. It contains the temporary moves and bans as overrides.
     pub fn state_with_overrides(&self) -> State {
         let mut state = self.state.clone();
         for constraint in &self.transient_constraints {
@@ -101,7 +103,7 @@ impl CibImport {
 /// Pacemaker's default of `fencing-timeout`.
 const DEFAULT_FENCING_TIMEOUT_MS: u64 = 60_000;
 
-/// What to report for a CIB without a status.
+/// The note for a CIB that has no `status` section.
 const NO_STATUS_MESSAGE: &str = "this file holds no status (the file of a node never does): planned as if all nodes were up and \
                          nothing ran; `cibadmin --query` has both";
 
@@ -128,30 +130,31 @@ pub fn import(text: &str, now: Option<i64>) -> Result<CibImport, ImportError> {
     let root = tree.root();
     let configuration = match root.tag() {
         "cib" => root.child("configuration").ok_or(ImportError::NoConfiguration)?,
-        // `cibadmin --query --scope configuration` writes this part alone.
+        // `cibadmin --query --scope configuration` writes `configuration` as the root element.
         "configuration" => root,
         tag => return Err(ImportError::NotACib { found: tag.chars().take(40).collect() }),
     };
     let bundles = config::bundles::read_layouts(configuration);
-    Ok(convert(text, root, configuration, &bundles, losses, now))
+    Ok(convert_cib(text, root, configuration, &bundles, losses, now))
 }
 
 /// The parts of a CIB that are read first, and that constraints and histories refer to.
 struct ImportContext<'g, 'a> {
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
-    ids: &'g IdResolver<'a>,
+    id_resolver: &'g IdResolver<'a>,
     options: &'g CibOptions<'a>,
     services: &'g CibServices<'a>,
     facts: &'g [CibNodeFacts<'a>],
-    /// How many of the `facts` are about configured nodes. These come first.
-    configured_count: usize,
+    /// The number of nodes in the `configuration` section. They are the first entries of `facts`; the rest appear only
+    /// in the status section.
+    configured_node_count: usize,
     bundles: &'a [BundleLayout],
     fencing_enabled: bool,
     now: Option<i64>,
 }
 
-fn convert<'a>(
+fn convert_cib<'a>(
     text: &str,
     root: XmlElement<'a>,
     configuration: XmlElement<'a>,
@@ -159,22 +162,24 @@ fn convert<'a>(
     mut losses: LossCollector,
     now: Option<i64>,
 ) -> CibImport {
-    unsupported::report_unread(root, &mut losses);
+    unsupported::report_unused_content(root, &mut losses);
     config::bundles::report_excess_replicas(configuration, &mut losses);
-    let ids = IdResolver::new(configuration);
+    let id_resolver = IdResolver::new(configuration);
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
     let crm_config = configuration.child("crm_config");
-    let values = crm_config.map(|el| ids.block_values(el, "cluster_property_set", &rule_input)).unwrap_or_default();
+    let values = crm_config
+        .map(|element| id_resolver.block_values(element, "cluster_property_set", &rule_input))
+        .unwrap_or_default();
     let options = CibOptions(values);
     let fencing_enabled = status::nodes::fencing_enabled(&options);
     let no_quorum_policy = options.get(&["no-quorum-policy"]).unwrap_or("stop");
-    // This attribute is set if the partition had the quorum before. A partition that never had it does not fence
-    // itself.
-    let lost_quorum = config::rules::is_true(root.attr("no-quorum-panic"));
+    // Pacemaker sets `no-quorum-panic` once the partition has had quorum. A partition that never had quorum does not
+    // fence itself.
+    let had_quorum_before = config::rules::is_true(root.attr("no-quorum-panic"));
     let quorum_loss = match no_quorum_policy {
         "freeze" => QuorumLoss::Freeze,
         "demote" => QuorumLoss::Demote,
-        "suicide" | "fence" if fencing_enabled && lost_quorum => QuorumLoss::Fence,
+        "suicide" | "fence" if fencing_enabled && had_quorum_before => QuorumLoss::Fence,
         _ => QuorumLoss::Stop,
     };
     let status = root.child("status");
@@ -192,11 +197,11 @@ fn convert<'a>(
         quorum_loss,
         ignores_quorum: no_quorum_policy == "ignore",
         uses_utilization: status::nodes::uses_utilization(&options),
-        has_unfencing: resources.is_some_and(|el| has_unfencing_device(el, &ids, &rule_input)),
+        has_unfencing: resources.is_some_and(|element| has_unfencing_device(element, &id_resolver, &rule_input)),
         now,
     };
     let reader = ResourceReader {
-        ids: &ids,
+        id_resolver: &id_resolver,
         settings,
         bundles,
         templates: BTreeMap::new(),
@@ -211,17 +216,18 @@ fn convert<'a>(
         None => CibServices::default(),
     };
     let dc_uuid = root.attr("dc-uuid");
-    let (facts, mut nodes) = status::nodes::read_nodes(&ids, configuration, status, &options, dc_uuid, &services, now);
-    let configured_count = nodes.iter().filter(|node| node.is_configured).count();
+    let (facts, mut nodes) =
+        status::nodes::read_nodes(&id_resolver, configuration, status, &options, dc_uuid, &services, now);
+    let configured_node_count = nodes.iter().filter(|node| node.is_configured).count();
     report_dropped_nodes(configuration, &nodes, &mut losses);
     let context = ImportContext {
         configuration,
         status,
-        ids: &ids,
+        id_resolver: &id_resolver,
         options: &options,
         services: &services,
         facts: &facts,
-        configured_count,
+        configured_node_count,
         bundles,
         fencing_enabled,
         now,
@@ -241,9 +247,9 @@ fn convert<'a>(
         }
     }
     config::locks::record_skipped_probes(&mut state, &spec, &services, &skipped_probes);
-    for el in config::locks::apply_shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
-        losses.add_significant(
-            el,
+    for element in config::locks::apply_shutdown_locks(&mut spec, &services, &facts, &nodes, &options, &state, now) {
+        losses.add_plan_changing(
+            element,
             "the resource waits for its node; this is written as the Location `shutdown-lock-NAME`",
         );
     }
@@ -252,28 +258,38 @@ fn convert<'a>(
         let incarnation = status::incarnation(node.name);
         Leader { node: NodeId::new(node.name), incarnation, term: 0, may_set_clock: false }
     });
-    // Without a status all nodes are up, so they have the quorum.
-    let quorate = status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
-    state.without_quorum = !quorate && no_quorum_policy != "ignore";
+    // Without a `status` section, all nodes are assumed to be up, so the cluster has quorum.
+    let has_quorum =
+        status.is_none() || root.attr("have-quorum").is_none_or(|value| config::rules::is_true(Some(value)));
+    state.without_quorum = !has_quorum && no_quorum_policy != "ignore";
     CibImport { spec, state, losses: losses.finish(text), sets, transient_constraints }
 }
 
 /// Whether a top-level fence device has the meta-attribute `provides=unfencing`.
-fn has_unfencing_device<'a>(resources: XmlElement<'a>, ids: &IdResolver<'a>, rule_input: &CibRuleInput<'_>) -> bool {
-    let mut devices = resources.children_named("primitive").filter(|el| el.attr("class") == Some("stonith"));
-    devices.any(|el| ids.block_values(el, "meta_attributes", rule_input).get("provides") == Some(&"unfencing"))
+fn has_unfencing_device<'a>(
+    resources: XmlElement<'a>,
+    id_resolver: &IdResolver<'a>,
+    rule_input: &CibRuleInput<'_>,
+) -> bool {
+    let mut devices = resources.children_named("primitive").filter(|element| element.attr("class") == Some("stonith"));
+    devices.any(|element| {
+        id_resolver.block_values(element, "meta_attributes", rule_input).get("provides") == Some(&"unfencing")
+    })
 }
 
 /// Reports the `node` elements that did not become one of `nodes`.
 fn report_dropped_nodes(configuration: XmlElement<'_>, nodes: &[ImportedNode<'_>], losses: &mut LossCollector) {
-    for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
-        if nodes.iter().any(|node| node.el.index() == el.index()) {
+    for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
+        if nodes.iter().any(|node| node.element.index() == element.index()) {
             continue;
         }
-        match el.attr("type").unwrap_or("") {
-            // No connection uses this node, or it is the inside of a bundle's container.
-            "remote" => losses.add_harmless(el, "no connection leads there"),
-            node_type => losses.add_significant(el, format!("a node of type {node_type} has no counterpart yet")),
+        match element.attr("type").unwrap_or("") {
+            // A remote node is dropped if no connection resource leads to it, or if it is a bundle node (the inside of
+            // a container).
+            "remote" => losses.add_harmless(element, "no connection leads there"),
+            node_type => {
+                losses.add_plan_changing(element, format!("a node of type {node_type} has no counterpart yet"))
+            }
         }
     }
 }
@@ -283,16 +299,17 @@ fn report_manual_settings(context: &ImportContext<'_, '_>, nodes: &[ImportedNode
     for node in nodes {
         let name = context.facts[node.facts_index].name;
         if node.in_standby {
-            losses.add_harmless(node.el, format!("drained by hand: `hafen drain {name}` does the same"));
+            losses.add_harmless(node.element, format!("drained by hand: `hafen drain {name}` does the same"));
         }
         if node.in_maintenance {
-            losses.add_harmless(node.el, format!("set by hand: `hafen maintenance on --node {name}` does the same"));
+            losses
+                .add_harmless(node.element, format!("set by hand: `hafen maintenance on --node {name}` does the same"));
         }
     }
     if context.options.bool_or(&["maintenance-mode"], false)
-        && let Some(el) = context.configuration.child("crm_config")
+        && let Some(element) = context.configuration.child("crm_config")
     {
-        losses.add_harmless(el, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
+        losses.add_harmless(element, "`maintenance-mode` is set by hand: `hafen maintenance on` does the same");
     }
 }
 
@@ -304,10 +321,11 @@ fn build_spec<'a>(
     losses: &mut LossCollector,
 ) -> Spec {
     let ImportContext { configuration, status, options, services, .. } = *context;
-    // A device may name nodes that are only in the status section. These get no document, so ignore them.
+    // A fence device may name nodes that appear only in the status section. Ignore those nodes, because they get no
+    // Node document.
     let configured_nodes = nodes.iter().filter(|node| node.is_configured);
     let node_names: Vec<&str> = configured_nodes.clone().map(|node| context.facts[node.facts_index].name).collect();
-    let fencers = read_fence_devices(services, options, status, &node_names, losses);
+    let fence_devices = read_fence_devices(services, options, status, &node_names, losses);
     let mut definitions = BTreeMap::new();
     for node in configured_nodes {
         let facts = &context.facts[node.facts_index];
@@ -316,11 +334,11 @@ fn build_spec<'a>(
             definition.connection = Some(facts.name.into());
         }
         definition.labels = config::options::to_owned_map(&facts.permanent_attrs);
-        // The state has these two as overrides.
+        // `standby` and `maintenance` become overrides in the state, not node labels.
         definition.labels.remove("standby");
         definition.labels.remove("maintenance");
         definition.capacity = node.capacity.clone();
-        definition.fencing = fencing_levels(configuration, facts, &fencers);
+        definition.fencing = fencing_levels(configuration, facts, &fence_devices);
         definitions.insert(NodeId::new(facts.name), definition);
     }
     Spec {
@@ -331,7 +349,7 @@ fn build_spec<'a>(
         bundles: services.bundles.clone(),
         depths: services.depths.clone(),
         files: Default::default(),
-        devices: fencers.into_iter().map(|(name, fencer)| (name, fencer.device)).collect(),
+        devices: fence_devices.into_iter().map(|(name, fencer)| (name, fencer.device)).collect(),
         ..Spec::new(build_cluster(options, quorum_loss))
     }
 }
@@ -363,15 +381,16 @@ fn build_cluster(options: &CibOptions<'_>, quorum_loss: QuorumLoss) -> Cluster {
     }
 }
 
-/// Names that stand for several resources: a tag for everything that carries it, a template for the primitives made
-/// from it.
+/// Maps each CIB tag to the objects that have the tag, and each resource template to the primitives that use it.
+/// Constraints may name a tag or a template instead of a resource.
 fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) -> BTreeMap<&'a str, Vec<&'a str>> {
     let tags = configuration.child("tags").into_iter().flat_map(|tags| tags.children_named("tag"));
     let mut members_by_name: BTreeMap<&str, Vec<&str>> =
         tags.map(|tag| (tag.id(), tag.children_named("obj_ref").map(XmlElement::id).collect())).collect();
     let mut template_uses: Vec<(&str, &str, u32)> = Vec::new();
     for (name, primitive) in &services.primitives {
-        template_uses.extend(primitive.el.attr("template").map(|template| (template, *name, primitive.el.index())));
+        template_uses
+            .extend(primitive.element.attr("template").map(|template| (template, *name, primitive.element.index())));
     }
     template_uses.sort_by_key(|(_, _, position)| *position);
     for (template, name, _) in template_uses {
@@ -380,7 +399,7 @@ fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) ->
     members_by_name
 }
 
-/// What the constraints say beyond their part of the spec.
+/// The results of reading the constraints that are not stored in the spec.
 struct ConstraintDetails<'a> {
     /// Pairs of a resource and a node on which it is not probed.
     skipped_probes: Vec<(&'a str, &'a str)>,
@@ -394,8 +413,8 @@ fn read_constraints<'a>(
     context: &ImportContext<'_, 'a>,
     losses: &mut LossCollector,
 ) -> ConstraintDetails<'a> {
-    let ImportContext { configuration, ids, services, now, .. } = *context;
-    let facts = &context.facts[..context.configured_count];
+    let ImportContext { configuration, id_resolver, services, now, .. } = *context;
+    let facts = &context.facts[..context.configured_node_count];
     let tags = tag_members(configuration, services);
     let mut constraints = ConstraintReader {
         services,
@@ -407,21 +426,21 @@ fn read_constraints<'a>(
         pair_count: 0,
     };
     let mut location_reader = LocationReader {
-        ids,
+        id_resolver,
         nodes: facts,
-        container_nodes: services.container_nodes.clone(),
+        bundle_node_names: services.bundle_node_names.clone(),
         now,
         locations: BTreeMap::new(),
         skipped_probes: Vec::new(),
         transient_constraints: Vec::new(),
     };
-    for el in configuration.child("constraints").into_iter().flat_map(XmlElement::children) {
-        match el.tag() {
-            "rsc_order" => constraints.read_order(el),
-            "rsc_colocation" => constraints.read_colocation(el),
-            "rsc_location" => location_reader.read_location(el, &mut constraints),
-            "rsc_ticket" => constraints.read_ticket(el, &mut spec.tickets),
-            tag => constraints.losses.add_significant(el, format!("constraints of kind {tag} are not known")),
+    for element in configuration.child("constraints").into_iter().flat_map(XmlElement::children) {
+        match element.tag() {
+            "rsc_order" => constraints.read_order(element),
+            "rsc_colocation" => constraints.read_colocation(element),
+            "rsc_location" => location_reader.read_location(element, &mut constraints),
+            "rsc_ticket" => constraints.read_ticket(element, &mut spec.tickets),
+            tag => constraints.losses.add_plan_changing(element, format!("constraints of kind {tag} are not known")),
         }
     }
     add_health_locations(&mut location_reader, context, constraints.losses);
@@ -435,7 +454,8 @@ fn read_constraints<'a>(
     }
 }
 
-/// Turns the current health of the nodes into a Location for each resource that does not allow unhealthy nodes.
+/// Converts the current node health scores (`node-health-strategy`) to Locations. Resources with
+/// `allow-unhealthy-nodes` get none.
 fn add_health_locations(
     reader: &mut LocationReader<'_, '_>,
     context: &ImportContext<'_, '_>,
@@ -451,17 +471,17 @@ fn add_health_locations(
     if scores.is_empty() {
         return;
     }
-    if let Some(el) = context.configuration.child("crm_config") {
+    if let Some(element) = context.configuration.child("crm_config") {
         let message = "`node-health-strategy` is written as what it comes to now, in the Locations `health-NAME`";
-        losses.add_significant(el, message);
+        losses.add_plan_changing(element, message);
     }
     let services = context.services;
-    for name in &services.top_level {
-        let is_exempt = services.primitives_of(name).iter().all(|member| {
+    for name in &services.top_level_ids {
+        let allows_unhealthy_nodes = services.primitives_of(name).iter().all(|member| {
             config::rules::is_true(services.primitives[member].meta.get("allow-unhealthy-nodes").copied())
         });
-        if !is_exempt {
-            reader.add_by_score(&format!("health-{name}"), name, None, &scores);
+        if !allows_unhealthy_nodes {
+            reader.add_locations_by_score(&format!("health-{name}"), name, None, &scores);
         }
     }
 }

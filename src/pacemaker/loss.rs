@@ -1,6 +1,7 @@
 //! Collects what an import leaves out.
 //!
-//! Input: reports of the other files. Output: a list of [`ImportLoss`]es, without duplicates, in the order of the text.
+//! Input: what the other modules of the import report as left out. Output: a list of [`ImportLoss`]es, without
+//! duplicates, in the order in which they appear in the XML.
 
 use super::xml::XmlElement;
 use serde::{Deserialize, Serialize};
@@ -12,12 +13,12 @@ pub struct ImportLoss {
     /// The element: its tag, and its id if it has one.
     #[serde(rename = "at")]
     pub element: String,
-    /// The line on which its start tag ends, from 1.
+    /// The number of the line on which the element's start tag ends, counted from 1.
     pub line: usize,
     /// What is left out, in words.
     #[serde(rename = "what")]
     pub message: String,
-    /// Leaving it out can change a plan.
+    /// Whether this omission can change a plan.
     pub changes_plan: bool,
 }
 
@@ -29,22 +30,24 @@ impl fmt::Display for ImportLoss {
 
 #[derive(Default)]
 pub(super) struct LossCollector {
-    /// Until `finish`, `line` is the offset in the text.
+    /// The losses reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to a
+    /// line number.
     losses: Vec<ImportLoss>,
 }
 
 impl LossCollector {
     /// Reports something that is left out and can change a plan.
-    pub fn add_significant(&mut self, el: XmlElement<'_>, message: impl Into<String>) {
-        self.add(el, message.into(), true);
+    pub fn add_plan_changing(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+        self.add(element, message.into(), true);
     }
 
     /// Reports something that is left out and cannot change a plan.
-    pub fn add_harmless(&mut self, el: XmlElement<'_>, message: impl Into<String>) {
-        self.add(el, message.into(), false);
+    pub fn add_harmless(&mut self, element: XmlElement<'_>, message: impl Into<String>) {
+        self.add(element, message.into(), false);
     }
 
-    /// Reports something that the whole document lacks. It is listed first, and does not make the import lossy.
+    /// Adds a note about the CIB as a whole, such as a missing section. The note is listed first, and does not count as
+    /// a loss that can change a plan.
     pub fn add_document_note(&mut self, root: XmlElement<'_>, message: &str) {
         self.losses.push(ImportLoss {
             element: root.tag().to_owned(),
@@ -54,12 +57,12 @@ impl LossCollector {
         });
     }
 
-    fn add(&mut self, el: XmlElement<'_>, message: String, changes_plan: bool) {
-        let element = match el.id() {
-            "" => el.tag().to_owned(),
-            id => format!("{} {id}", el.tag()),
+    fn add(&mut self, element: XmlElement<'_>, message: String, changes_plan: bool) {
+        let element_label = match element.id() {
+            "" => element.tag().to_owned(),
+            id => format!("{} {id}", element.tag()),
         };
-        self.losses.push(ImportLoss { element, line: el.offset(), message, changes_plan });
+        self.losses.push(ImportLoss { element: element_label, line: element.offset(), message, changes_plan });
     }
 
     /// Sorts the losses, and replaces offsets by line numbers in one pass over the text.
@@ -67,12 +70,12 @@ impl LossCollector {
         self.losses.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
         self.losses.dedup();
         let mut line = 1;
-        let mut counted_up_to = 0;
+        let mut scanned_offset = 0;
         for loss in &mut self.losses {
-            let offset = loss.line.min(text.len()).max(counted_up_to);
-            line += text.as_bytes()[counted_up_to..offset].iter().filter(|byte| **byte == b'\n').count();
+            let offset = loss.line.min(text.len()).max(scanned_offset);
+            line += text.as_bytes()[scanned_offset..offset].iter().filter(|byte| **byte == b'\n').count();
             loss.line = line;
-            counted_up_to = offset;
+            scanned_offset = offset;
         }
         self.losses
     }

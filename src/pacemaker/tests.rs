@@ -35,7 +35,7 @@ fn dummy_primitive(id: &str, children: &str) -> String {
 }
 
 /// The history of a resource. Each entry is `operation/interval/rc/expected`, in order.
-fn history_xml(resource: &str, ops: &[&str]) -> String {
+fn history_xml(resource: &str, operations: &[&str]) -> String {
     let op = |(call, op): (usize, &&str)| {
         let parts: Vec<&str> = op.split('/').collect();
         format!(
@@ -44,9 +44,9 @@ fn history_xml(resource: &str, ops: &[&str]) -> String {
             parts[0], parts[1], parts[2], parts[3]
         )
     };
-    let ops: String = ops.iter().enumerate().map(op).collect();
+    let operations: String = operations.iter().enumerate().map(op).collect();
     format!(
-        r#"<lrm id="1"><lrm_resources><lrm_resource id="{resource}" class="ocf" provider="pacemaker" type="Dummy">{ops}</lrm_resource></lrm_resources></lrm>"#
+        r#"<lrm id="1"><lrm_resources><lrm_resource id="{resource}" class="ocf" provider="pacemaker" type="Dummy">{operations}</lrm_resource></lrm_resources></lrm>"#
     )
 }
 
@@ -179,8 +179,8 @@ fn a_running_resource_becomes_a_claim_and_a_stopped_one_a_probe() {
 
 #[test]
 fn an_unexpected_result_is_a_failure_and_a_stop_clears_it() {
-    let failed = |ops: &[&str]| {
-        let imported = import_cib("", &dummy_primitive("x", ""), "", &history_xml("x", ops));
+    let failed = |operations: &[&str]| {
+        let imported = import_cib("", &dummy_primitive("x", ""), "", &history_xml("x", operations));
         imported.state.claims.values().next().map(|claim| claim.failure.is_some())
     };
     assert_eq!(failed(&["start/0/0/0", "monitor/10000/7/0"]), Some(true));
@@ -191,9 +191,9 @@ fn an_unexpected_result_is_a_failure_and_a_stop_clears_it() {
 
 #[test]
 fn a_failed_stop_fences_where_it_can_and_blocks_where_it_cannot() {
-    let ops = history_xml("x", &["start/0/0/0", "stop/0/1/0"]);
+    let operations = history_xml("x", &["start/0/0/0", "stop/0/1/0"]);
     let failure = |fencing: &str| {
-        let imported = import_cib(&nvpair("stonith-enabled", fencing), &dummy_primitive("x", ""), "", &ops);
+        let imported = import_cib(&nvpair("stonith-enabled", fencing), &dummy_primitive("x", ""), "", &operations);
         let failure = imported.state.claims.values().next().and_then(|claim| claim.failure.clone()).unwrap();
         (failure.fence, failure.blocked)
     };
@@ -332,9 +332,13 @@ fn written_manifests_leave_defaults_out_and_keep_names() {
 }
 
 /// The plan that follows from one history of a resource on node `a`, with fencing disabled.
-fn plan_for_history(children: &str, ops: &[&str]) -> hafen_plan::TransitionOutcome {
-    let imported =
-        import_cib(&nvpair("stonith-enabled", "false"), &dummy_primitive("x", children), "", &history_xml("x", ops));
+fn plan_for_history(children: &str, operations: &[&str]) -> hafen_plan::TransitionOutcome {
+    let imported = import_cib(
+        &nvpair("stonith-enabled", "false"),
+        &dummy_primitive("x", children),
+        "",
+        &history_xml("x", operations),
+    );
     hafen_plan::transition(&imported.spec, &imported.state)
 }
 
@@ -344,7 +348,7 @@ fn where_x_runs(outcome: &hafen_plan::TransitionOutcome) -> Vec<&str> {
 
 #[test]
 fn some_exit_statuses_ban_a_node_and_one_bans_all() {
-    let runs = |ops: &[&str]| where_x_runs(&plan_for_history("", ops)).join(" ");
+    let runs = |operations: &[&str]| where_x_runs(&plan_for_history("", operations)).join(" ");
     assert_eq!(runs(&["start/0/1/0"]), "a", "an error is tried again");
     for rc in [2, 3, 4, 5] {
         assert_eq!(runs(&[&format!("start/0/{rc}/0")]), "b", "start with {rc}");
@@ -356,9 +360,9 @@ fn some_exit_statuses_ban_a_node_and_one_bans_all() {
 
 #[test]
 fn on_fail_of_a_monitor_does_not_apply_to_a_probe() {
-    let ops = r#"<operations><op id="m" name="monitor" interval="10s" on-fail="block"/></operations>"#;
-    assert!(plan_for_history(ops, &["start/0/0/0", "monitor/10000/1/0"]).actions.is_empty());
-    assert_eq!(plan_for_history(ops, &["monitor/0/1/7"]).actions.len(), 1);
+    let operations = r#"<operations><op id="m" name="monitor" interval="10s" on-fail="block"/></operations>"#;
+    assert!(plan_for_history(operations, &["start/0/0/0", "monitor/10000/1/0"]).actions.is_empty());
+    assert_eq!(plan_for_history(operations, &["monitor/0/1/7"]).actions.len(), 1);
 }
 
 #[test]
@@ -487,8 +491,8 @@ fn a_removed_guest_node_is_emptied_before_its_connection_stops() {
 fn a_second_monitor_and_a_stopped_role_monitor_are_losses() {
     let op = |id: &str, rest: &str| format!(r#"<op id="{id}" name="monitor" {rest}/>"#);
     let stopped_monitor = op("s", r#"interval="30s" role="Stopped""#);
-    let ops = stopped_monitor + &op("a", r#"interval="10s""#) + &op("b", r#"interval="20s""#);
-    let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{ops}</operations>")), "", "");
+    let operations = stopped_monitor + &op("a", r#"interval="10s""#) + &op("b", r#"interval="20s""#);
+    let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     let messages: Vec<&str> = imported.losses.iter().map(|loss| loss.message.as_str()).collect();
     assert!(messages.contains(&"one monitor of each role is kept, the first: not that of every 20s"), "{messages:?}");
     assert!(messages.contains(&"copies that are to be stopped are not watched: no monitor every 30s"), "{messages:?}");
@@ -505,8 +509,9 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
         format!(r#"<op id="{id}" name="monitor" {rest}>{depth}</op>"#)
     };
     let plain_monitor = r#"<op id="u" name="monitor" interval="10s"/>"#;
-    let ops = op("a", r#"interval="5m" timeout="60s""#, "20") + plain_monitor + &op("b", r#"interval="10m""#, "10");
-    let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{ops}</operations>")), "", "");
+    let operations =
+        op("a", r#"interval="5m" timeout="60s""#, "20") + plain_monitor + &op("b", r#"interval="10m""#, "10");
+    let imported = import_cib("", &dummy_primitive("x", &format!("<operations>{operations}</operations>")), "", "");
     let deep = DeepMonitor { interval: Duration::from_secs(300), timeout: Duration::from_secs(60), depth: 20 };
     assert_eq!(imported.spec.depths["x"], MonitorDepths { deep: Some(deep), ..MonitorDepths::default() });
     let monitor = &imported.spec.resources["x"].operations[&hafen_model::OpName::Monitor];
@@ -519,8 +524,8 @@ fn a_cheap_monitor_and_a_deep_one_are_both_kept() {
 #[test]
 fn the_depth_among_the_parameters_of_a_resource_is_that_of_its_monitors() {
     let params = format!(r#"<instance_attributes id="p">{}</instance_attributes>"#, nvpair("OCF_CHECK_LEVEL", "10"));
-    let ops = r#"<operations><op id="a" name="monitor" interval="10s"/></operations>"#;
-    let imported = import_cib("", &dummy_primitive("x", &(params + ops)), "", "");
+    let operations = r#"<operations><op id="a" name="monitor" interval="10s"/></operations>"#;
+    let imported = import_cib("", &dummy_primitive("x", &(params + operations)), "", "");
     assert_eq!(imported.spec.depths["x"], MonitorDepths { monitor: Some(10), ..MonitorDepths::default() });
     assert!(imported.spec.resources["x"].params.is_empty());
     assert_eq!(round_trip_spec(&imported), imported.spec);

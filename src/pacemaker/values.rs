@@ -5,7 +5,7 @@
 
 use hafen_model::Score;
 
-/// `true`, `yes`, `on`, `y`, `1` and their opposites, in any case.
+/// Parses a Pacemaker boolean: `true`, `yes`, `on`, `y`, `1` or their opposites. Case is ignored.
 pub(super) fn parse_bool(text: &str) -> Option<bool> {
     if ["true", "yes", "on", "y", "1"].iter().any(|word| word.eq_ignore_ascii_case(text)) {
         Some(true)
@@ -16,7 +16,8 @@ pub(super) fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// A score: a whole number, INFINITY with or without a sign, or a colour of the node health.
+/// Parses a Pacemaker score: an integer, INFINITY with or without a sign, or a node health colour (`red`, `yellow`,
+/// `green`).
 pub(super) fn parse_score(text: &str) -> Option<Score> {
     match text.trim() {
         "red" => Some(Score::NEVER),
@@ -25,7 +26,7 @@ pub(super) fn parse_score(text: &str) -> Option<Score> {
     }
 }
 
-/// A duration in milliseconds. The text is a number with a unit (default: seconds), or ISO 8601 (`PT5M`).
+/// Parses a duration to milliseconds. The text is a number with a unit (default: seconds), or ISO 8601 (`PT5M`).
 pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
     if let Some(iso) = text.strip_prefix('P') {
@@ -46,7 +47,7 @@ pub(super) fn parse_duration_ms(text: &str) -> Option<u64> {
 
 /// Reads the part of an ISO 8601 duration after the `P`. Months and years are not supported: no option uses them.
 fn parse_iso_duration_ms(text: &str) -> Option<u64> {
-    let mut total: u64 = 0;
+    let mut total_ms: u64 = 0;
     let mut number: Option<u64> = None;
     let mut in_time_part = false;
     for c in text.chars() {
@@ -58,7 +59,7 @@ fn parse_iso_duration_ms(text: &str) -> Option<u64> {
             in_time_part = true;
             continue;
         }
-        let unit = match c {
+        let unit_ms = match c {
             'W' if !in_time_part => 7 * 86_400_000,
             'D' if !in_time_part => 86_400_000,
             // Hours and seconds are accepted without the `T`, because a date part cannot have them.
@@ -67,18 +68,18 @@ fn parse_iso_duration_ms(text: &str) -> Option<u64> {
             'S' => 1000,
             _ => return None,
         };
-        total = total.saturating_add(number.take()?.saturating_mul(unit));
+        total_ms = total_ms.saturating_add(number.take()?.saturating_mul(unit_ms));
     }
-    number.is_none().then_some(total)
+    number.is_none().then_some(total_ms)
 }
 
-/// Converts seconds since 1970 to the milliseconds of the state. Earlier times become 0.
+/// Converts seconds since 1970 to milliseconds since 1970. Earlier times become 0.
 pub(super) fn seconds_to_ms(seconds: i64) -> u64 {
     u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)
 }
 
-/// A point in time, in seconds since 1970. The text is an ISO 8601 date with or without a time and a zone (default:
-/// UTC).
+/// Parses a point in time to seconds since 1970. The text is an ISO 8601 date with or without a time and a zone
+/// (default: UTC).
 pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
     let text = text.trim();
     let end = text.find(['T', ' ']).unwrap_or(text.len());
@@ -91,7 +92,7 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
         "" => jiff::civil::Time::midnight(),
         time => time.parse().ok()?,
     };
-    let offset = match zone.trim() {
+    let utc_offset_secs = match zone.trim() {
         "" | "Z" => 0,
         zone => {
             let sign = if zone.starts_with('-') { -1 } else { 1 };
@@ -102,7 +103,7 @@ pub(super) fn parse_timestamp(text: &str) -> Option<i64> {
         }
     };
     let utc = date.to_datetime(time).to_zoned(jiff::tz::TimeZone::UTC).ok()?;
-    Some(utc.timestamp().as_second() - offset)
+    Some(utc.timestamp().as_second() - utc_offset_secs)
 }
 
 /// Reads a date: `2005-03-01`, `20050301`, `2005-060` (day of the year) or `2005-W09-2` (week and day).

@@ -1,12 +1,13 @@
-//! Bundles: replicas of a container, each with an address, a connection and the resource that runs inside.
+//! Reads Pacemaker bundles. A bundle runs replicas of a container. Each replica has up to four parts: an IP address,
+//! the container, a Pacemaker Remote connection, and the resource inside the container.
 //!
 //! Input: `bundle` elements. Output: a [`BundleLayout`] for each: its definition and the names of its parts. Bundles
 //! are read before everything else. See Pacemaker Explained, "Bundles".
 //!
 //! Invariants: the parts have the same names as in Pacemaker, so that their histories and fail counts are found.
 //!
-//! Deliberately absent: the inside of a container as a node of its own. The resource inside counts as running on the
-//! host.
+//! Deliberately absent: Pacemaker's bundle nodes, which represent the inside of each container. Here the resource in a
+//! container counts as running on the container's host.
 
 use super::rules::is_true;
 use crate::loss::LossCollector;
@@ -14,13 +15,13 @@ use crate::xml::XmlElement;
 use hafen_model::{Bundle, BundleMount, BundleNetwork, BundlePart, MAX_BUNDLE_REPLICAS, ResourceId, Runtime, ScoresOf};
 use std::collections::BTreeMap;
 
-const RUNTIMES: [(&str, Runtime); 3] =
+const CONTAINER_RUNTIMES: [(&str, Runtime); 3] =
     [("docker", Runtime::Docker), ("podman", Runtime::Podman), ("rkt", Runtime::Rkt)];
 
 /// Attributes that set the number of replicas.
 const REPLICA_COUNT_ATTRS: [&str; 3] = ["replicas", "promoted-max", "masters"];
 
-/// A bundle, and the names of its parts.
+/// A bundle, and the names of the resources that it consists of: IP address, container, connection and inner resource.
 pub(crate) struct BundleLayout {
     pub id: ResourceId,
     pub bundle: Bundle,
@@ -30,20 +31,21 @@ pub(crate) struct BundleLayout {
 
 /// The names that Pacemaker gives the parts of one replica.
 pub(crate) struct BundleReplicaNames {
-    /// The name of each part.
+    /// Pacemaker's name for each resource of this replica, such as its container or its IP address.
     pub parts: Vec<(BundlePart, String)>,
-    /// The node inside the container.
-    pub inner_node: String,
+    /// The name of Pacemaker's bundle node, which represents the inside of this replica's container.
+    pub bundle_node_name: String,
 }
 
 impl BundleLayout {
-    /// The resource of which each replica has a copy for this part.
+    /// The id of the resource that implements one part of the bundle, such as its container. Each replica runs one
+    /// instance of that resource.
     pub fn part_id(&self, wanted_part: BundlePart) -> Option<&ResourceId> {
         self.parts.iter().find(|(kind, _)| *kind == wanted_part).map(|(_, id)| id)
     }
 
     /// Whether this primitive is the one that runs inside the containers.
-    pub fn runs_inside(&self, primitive_id: &str) -> bool {
+    pub fn is_inner_primitive(&self, primitive_id: &str) -> bool {
         self.part_id(BundlePart::Inner).is_some_and(|inner| inner.as_str() == primitive_id)
     }
 }
@@ -56,26 +58,28 @@ fn bundle_elements(configuration: XmlElement<'_>) -> impl Iterator<Item = XmlEle
     configuration.child("resources").into_iter().flat_map(|resources| resources.children_named("bundle"))
 }
 
-/// Reports bundles that have more replicas than hafen plans for.
+/// Reports bundles that request more than [`MAX_BUNDLE_REPLICAS`] replicas.
 pub(crate) fn report_excess_replicas(configuration: XmlElement<'_>, losses: &mut LossCollector) {
-    for el in bundle_elements(configuration) {
-        let containers = RUNTIMES.iter().filter_map(|(tag, _)| el.child(tag));
+    for element in bundle_elements(configuration) {
+        let containers = CONTAINER_RUNTIMES.iter().filter_map(|(tag, _)| element.child(tag));
         let requested_counts =
             containers.flat_map(|container| REPLICA_COUNT_ATTRS.map(|name| count_attr(container, name))).flatten();
         if requested_counts.max() > Some(MAX_BUNDLE_REPLICAS) {
-            losses.add_significant(el, format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"));
+            losses.add_plan_changing(element, format!("of its replicas {MAX_BUNDLE_REPLICAS} are planned at most"));
         }
     }
 }
 
-fn read_layout(el: XmlElement<'_>) -> Option<BundleLayout> {
-    let (runtime, container) = RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, el.child(tag)?)))?;
-    // Either the container element or a meta-attribute of the bundle makes it promotable.
-    let mut meta = el.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
+fn read_layout(element: XmlElement<'_>) -> Option<BundleLayout> {
+    let (runtime, container) =
+        CONTAINER_RUNTIMES.iter().find_map(|(tag, runtime)| Some((*runtime, element.child(tag)?)))?;
+    // A bundle is promotable if its container element sets `promoted-max`, or if it has the meta-attribute
+    // `promotable`.
+    let mut meta = element.children_named("meta_attributes").flat_map(|meta| meta.children_named("nvpair"));
     let promotable = meta.any(|pair| pair.attr("name") == Some("promotable") && is_true(pair.attr("value")));
     let promoted = count_attr(container, "promoted-max").or(count_attr(container, "masters")).filter(|max| *max > 0);
     let replicas = count_attr(container, "replicas").or(promoted).unwrap_or(1).clamp(1, MAX_BUNDLE_REPLICAS);
-    let id = ResourceId::new(el.id());
+    let id = ResourceId::new(element.id());
     let bundle = Bundle {
         runtime,
         image: string_attr(container, "image").unwrap_or_default(),
@@ -86,21 +90,21 @@ fn read_layout(el: XmlElement<'_>) -> Option<BundleLayout> {
         command: string_attr(container, "run-command"),
         network: BundleNetwork {
             mode: string_attr(container, "network"),
-            ..el.child("network").map(read_network).unwrap_or_default()
+            ..element.child("network").map(read_network).unwrap_or_default()
         },
-        storage: el
+        storage: element
             .child("storage")
             .into_iter()
             .flat_map(|storage| storage.children_named("storage-mapping"))
             .filter_map(read_mount)
             .collect(),
-        resource: el.child("primitive").map(|child| ResourceId::new(child.id())),
+        resource: element.child("primitive").map(|child| ResourceId::new(child.id())),
         interleave: false,
         scores: ScoresOf::Inside,
         rank: 0,
     };
     let parts = bundle.parts(&id);
-    let replicas = (0..replicas).map(|number| replica_names(&bundle, &id, &parts, number)).collect();
+    let replicas = (0..replicas).map(|replica_number| replica_names(&bundle, &id, &parts, replica_number)).collect();
     Some(BundleLayout { id, replicas, parts, bundle })
 }
 
@@ -108,64 +112,65 @@ fn replica_names(
     bundle: &Bundle,
     id: &ResourceId,
     parts: &[(BundlePart, ResourceId)],
-    number: u32,
+    replica_number: u32,
 ) -> BundleReplicaNames {
     BundleReplicaNames {
-        parts: parts.iter().map(|(part, _)| (*part, bundle.pacemaker_name(id, *part, number))).collect(),
-        inner_node: bundle.pacemaker_name(id, BundlePart::Connection, number),
+        parts: parts.iter().map(|(part, _)| (*part, bundle.pacemaker_name(id, *part, replica_number))).collect(),
+        bundle_node_name: bundle.pacemaker_name(id, BundlePart::Connection, replica_number),
     }
 }
 
-fn count_attr(el: XmlElement<'_>, name: &str) -> Option<u32> {
-    el.attr(name)?.parse().ok()
+fn count_attr(element: XmlElement<'_>, name: &str) -> Option<u32> {
+    element.attr(name)?.parse().ok()
 }
 
-fn string_attr(el: XmlElement<'_>, name: &str) -> Option<String> {
-    el.attr(name).map(str::to_owned)
+fn string_attr(element: XmlElement<'_>, name: &str) -> Option<String> {
+    element.attr(name).map(str::to_owned)
 }
 
 /// A published port as `HOST:CONTAINER`, or as one number if both are the same.
-fn read_port_mapping(el: XmlElement<'_>) -> Option<String> {
-    let host_port = el.attr("port").or_else(|| el.attr("range"))?;
-    match el.attr("internal-port") {
+fn read_port_mapping(element: XmlElement<'_>) -> Option<String> {
+    let host_port = element.attr("port").or_else(|| element.attr("range"))?;
+    match element.attr("internal-port") {
         Some(container_port) if container_port != host_port => Some(format!("{host_port}:{container_port}")),
         Some(_) | None => Some(host_port.to_owned()),
     }
 }
 
-fn read_network(el: XmlElement<'_>) -> BundleNetwork {
+fn read_network(element: XmlElement<'_>) -> BundleNetwork {
     BundleNetwork {
-        address: el.attr("ip-range-start").and_then(|ip| ip.parse().ok()),
-        prefix: el.attr("host-netmask").and_then(|prefix| prefix.parse().ok()),
-        interface: el.attr("host-interface").map(str::to_owned),
-        port: el.attr("control-port").and_then(|port| port.parse().ok()),
+        address: element.attr("ip-range-start").and_then(|ip| ip.parse().ok()),
+        prefix: element.attr("host-netmask").and_then(|prefix| prefix.parse().ok()),
+        interface: element.attr("host-interface").map(str::to_owned),
+        port: element.attr("control-port").and_then(|port| port.parse().ok()),
         mode: None,
-        publish: el.children_named("port-mapping").filter_map(read_port_mapping).collect(),
+        publish: element.children_named("port-mapping").filter_map(read_port_mapping).collect(),
     }
 }
 
-fn read_mount(el: XmlElement<'_>) -> Option<BundleMount> {
-    let dir_root = el.attr("source-dir-root");
+fn read_mount(element: XmlElement<'_>) -> Option<BundleMount> {
+    let source_dir_root = element.attr("source-dir-root");
     Some(BundleMount {
-        from: dir_root.or_else(|| el.attr("source-dir"))?.to_owned(),
-        to: el.attr("target-dir")?.to_owned(),
-        per_replica: dir_root.is_some(),
-        options: el.attr("options").unwrap_or("").to_owned(),
+        from: source_dir_root.or_else(|| element.attr("source-dir"))?.to_owned(),
+        to: element.attr("target-dir")?.to_owned(),
+        per_replica: source_dir_root.is_some(),
+        options: element.attr("options").unwrap_or("").to_owned(),
     })
 }
 
-/// For each name that Pacemaker uses: the resource, and the number of its copy.
-pub(crate) fn aliases(layouts: &[BundleLayout]) -> BTreeMap<&str, (&str, u32)> {
-    let mut aliases = BTreeMap::new();
+/// Maps each name that Pacemaker generates for a part of a bundle replica to hafen's resource id and the replica
+/// number.
+pub(crate) fn bundle_part_aliases(layouts: &[BundleLayout]) -> BTreeMap<&str, (&str, u32)> {
+    let mut bundle_part_aliases = BTreeMap::new();
     for layout in layouts {
-        for (number, replica) in (0..).zip(&layout.replicas) {
+        for (replica_number, replica) in (0..).zip(&layout.replicas) {
             let outer_parts = replica.parts.iter().filter(|(part, _)| *part != BundlePart::Inner);
             for (part, name) in outer_parts {
                 if let Some(id) = layout.part_id(*part) {
-                    aliases.insert(name.as_str(), (id.as_str(), number));
+                    bundle_part_aliases.insert(name.as_str(), (id.as_str(), replica_number));
                 }
             }
         }
     }
-    aliases
+    bundle_part_aliases
 }

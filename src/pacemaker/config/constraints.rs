@@ -1,10 +1,10 @@
 //! Order and colocation constraints.
 //!
-//! Input: the `constraints` of a CIB. Output: [`Order`]s and [`Colocation`]s of the spec, sets split into pairs. See
-//! Pacemaker Explained, "Constraints" and "Resource Sets".
+//! Input: the `constraints` of a CIB. Output: [`Order`]s and [`Colocation`]s of the spec. Constraints with resource
+//! sets are split into pairs of resources. See Pacemaker Explained, "Constraints" and "Resource Sets".
 //!
-//! Invariants: both ends of every resulting constraint are known. A constraint that names something unknown is ignored,
-//! as in Pacemaker. `location` and `tickets` read the other constraints.
+//! Invariants: every resulting constraint names only resources that exist. A constraint that names something unknown is
+//! ignored, as in Pacemaker. `location` and `tickets` read the other constraints.
 
 use super::resources::CibServices;
 use crate::loss::LossCollector;
@@ -20,25 +20,27 @@ use std::collections::BTreeMap;
 
 pub(crate) struct ConstraintReader<'c, 'a> {
     pub services: &'c CibServices<'a>,
-    /// The objects that carry each tag.
+    /// For each CIB tag or resource template, the ids of the objects that it stands for.
     pub tags: &'c BTreeMap<&'a str, Vec<&'a str>>,
     pub losses: &'c mut LossCollector,
     pub orders: BTreeMap<String, Order>,
     pub colocations: BTreeMap<String, Colocation>,
-    /// The constraints with sets from which some of `orders` and `colocations` were made.
+    /// The constraints that use resource sets, in their original form. `orders` and `colocations` hold the pairs that
+    /// they expand to.
     pub sets: SetConstraints,
-    /// How many pairs all sets so far expand to.
+    /// The number of resource pairs that all constraints with resource sets have expanded to so far.
     pub pair_count: usize,
 }
 
-/// Constraints that the CIB defines with sets, by name.
+/// The order and colocation constraints that use `resource_set` elements, by constraint id.
 #[derive(Debug, Clone, Default)]
 pub struct SetConstraints {
     pub orders: BTreeMap<String, OrderSets>,
     pub colocations: BTreeMap<String, ColocationSets>,
 }
 
-/// Parses the promoted or unpromoted role, by its old or its new name. `None` stands for any role.
+/// Parses the promoted or unpromoted role, by its current name or its legacy name (`master`, `slave`). `None` stands
+/// for any role.
 pub(crate) fn parse_role(text: Option<&str>) -> Option<Role> {
     match text.map(str::to_lowercase).as_deref() {
         Some("promoted" | "master") => Some(Role::Promoted),
@@ -59,7 +61,7 @@ pub(crate) fn score_to_strength(score: Score) -> Option<(Strength, u32)> {
     }
 }
 
-/// Adds a constraint under its name. If the name is taken, the constraint gets a number as well.
+/// Inserts a constraint under `name`. If that name is taken, a numeric suffix is appended.
 pub(crate) fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, value: T) {
     constraint_sets::insert_numbered(map, name, [value]);
 }
@@ -78,7 +80,7 @@ impl<'a> ConstraintReader<'_, 'a> {
     /// Reads a `resource_set` of an order. Returns `None` if its action is unknown.
     fn read_order_set(&self, set: XmlElement<'a>) -> Option<OrderSet> {
         Some(OrderSet {
-            members: self.set_members(set).into_iter().map(ResourceId::new).collect(),
+            members: self.resource_set_members(set).into_iter().map(ResourceId::new).collect(),
             sequential: is_sequential(set),
             require_all: set.attr("require-all").and_then(parse_bool).unwrap_or(true),
             action: parse_order_action(set.attr("action"))?,
@@ -87,15 +89,15 @@ impl<'a> ConstraintReader<'_, 'a> {
 
     fn read_colocation_set(&self, set: XmlElement<'a>) -> ColocationSet {
         ColocationSet {
-            members: self.set_members(set).into_iter().map(ResourceId::new).collect(),
+            members: self.resource_set_members(set).into_iter().map(ResourceId::new).collect(),
             sequential: is_sequential(set),
             role: parse_role(set.attr("role")),
-            strength: set.attr("score").and_then(parse_score).map(set_strength),
+            strength: set.attr("score").and_then(parse_score).map(resource_set_strength),
         }
     }
 
-    /// The known members of a set. A tag stands for everything that carries it.
-    pub fn set_members(&self, set: XmlElement<'a>) -> Vec<&'a str> {
+    /// The members of a `resource_set` that exist. A CIB tag among them is replaced by all resources with that tag.
+    pub fn resource_set_members(&self, set: XmlElement<'a>) -> Vec<&'a str> {
         set.children_named("resource_ref").flat_map(|member| self.resolve_name(member.id())).collect()
     }
 
@@ -104,28 +106,28 @@ impl<'a> ConstraintReader<'_, 'a> {
         if self.services.contains(name) {
             return vec![name];
         }
-        let tagged = self.tags.get(name).into_iter().flatten().copied();
-        tagged.filter(|name| self.services.contains(name)).collect()
+        let tagged_names = self.tags.get(name).into_iter().flatten().copied();
+        tagged_names.filter(|name| self.services.contains(name)).collect()
     }
 
     /// Like [`Self::resolve_name`], for an attribute that may be missing.
-    fn resolve_end(&self, name: Option<&'a str>) -> Vec<&'a str> {
+    fn resolve_optional_name(&self, name: Option<&'a str>) -> Vec<&'a str> {
         name.map(|name| self.resolve_name(name)).unwrap_or_default()
     }
 
-    /// Reports a constraint that is ignored, because one of these names does not resolve to a resource.
-    pub fn report_unknown_ends(&mut self, el: XmlElement<'a>, names: &[Option<&str>]) {
-        let names_dropped = names.iter().flatten().any(|name| self.services.dropped.contains(name));
-        if names_dropped {
-            self.losses.add_significant(el, "it names something that was left out");
+    /// Reports that a constraint is ignored, because one of `names` does not resolve to a resource.
+    pub fn report_unknown_resources(&mut self, element: XmlElement<'a>, names: &[Option<&str>]) {
+        let refers_to_dropped_resource = names.iter().flatten().any(|name| self.services.dropped_ids.contains(name));
+        if refers_to_dropped_resource {
+            self.losses.add_plan_changing(element, "it names something that was left out");
         } else {
-            self.losses.add_harmless(el, "it names nothing that is configured");
+            self.losses.add_harmless(element, "it names nothing that is configured");
         }
     }
 
-    pub fn read_order(&mut self, el: XmlElement<'a>) {
-        let kind = el.attr("kind").map(str::to_lowercase);
-        let has_zero_score = el.attr("score").and_then(parse_score) == Some(Score::ZERO);
+    pub fn read_order(&mut self, element: XmlElement<'a>) {
+        let kind = element.attr("kind").map(str::to_lowercase);
+        let has_zero_score = element.attr("score").and_then(parse_score) == Some(Score::ZERO);
         let strength = match kind.as_deref() {
             Some("optional") => OrderStrength::Advisory,
             Some("serialize") => OrderStrength::Serialize,
@@ -134,34 +136,35 @@ impl<'a> ConstraintReader<'_, 'a> {
             Some(_) | None => OrderStrength::Required,
         };
         let can_be_symmetric = strength != OrderStrength::Serialize;
-        let symmetric = el.attr("symmetrical").and_then(parse_bool).unwrap_or(can_be_symmetric) && can_be_symmetric;
-        if el.child("resource_set").is_some() {
-            return self.read_order_sets(el, strength, symmetric);
+        let symmetric =
+            element.attr("symmetrical").and_then(parse_bool).unwrap_or(can_be_symmetric) && can_be_symmetric;
+        if element.child("resource_set").is_some() {
+            return self.read_order_sets(element, strength, symmetric);
         }
-        let first = el.attr("first");
-        let then = el.attr("then");
-        let first_action = parse_order_action(el.attr("first-action"));
-        let then_action = parse_order_action(el.attr("then-action").or(el.attr("first-action")));
+        let first = element.attr("first");
+        let then = element.attr("then");
+        let first_action = parse_order_action(element.attr("first-action"));
+        let then_action = parse_order_action(element.attr("then-action").or(element.attr("first-action")));
         let (Some(first_action), Some(then_action)) = (first_action, then_action) else {
-            return self.losses.add_significant(el, "it orders an unknown action");
+            return self.losses.add_plan_changing(element, "it orders an unknown action");
         };
-        let firsts = self.resolve_end(first);
-        let thens = self.resolve_end(then);
-        if firsts.is_empty() || thens.is_empty() {
-            return self.report_unknown_ends(el, &[first, then]);
+        let first_resources = self.resolve_optional_name(first);
+        let then_resources = self.resolve_optional_name(then);
+        if first_resources.is_empty() || then_resources.is_empty() {
+            return self.report_unknown_resources(element, &[first, then]);
         }
-        let any_instance = el.attr("require-all").and_then(parse_bool) == Some(false);
-        for first in &firsts {
-            for then in &thens {
+        let any_instance = element.attr("require-all").and_then(parse_bool) == Some(false);
+        for first in &first_resources {
+            for then in &then_resources {
                 let first = order_end(first, first_action);
                 let then = order_end(then, then_action);
                 if self.has_order(&first, &then) {
-                    self.losses.add_harmless(el, "an earlier constraint orders the same");
+                    self.losses.add_harmless(element, "an earlier constraint orders the same");
                     continue;
                 }
                 let order =
                     Order { first, then, strength, symmetric, alternatives: Vec::new(), any_copy: any_instance };
-                insert_numbered(&mut self.orders, el.id(), order);
+                insert_numbered(&mut self.orders, element.id(), order);
             }
         }
     }
@@ -170,98 +173,117 @@ impl<'a> ConstraintReader<'_, 'a> {
         self.orders.values().any(|order| order.first == *first && order.then == *then && order.alternatives.is_empty())
     }
 
-    fn read_order_sets(&mut self, el: XmlElement<'a>, strength: OrderStrength, symmetric: bool) {
+    fn read_order_sets(&mut self, element: XmlElement<'a>, strength: OrderStrength, symmetric: bool) {
         let sets: Option<Vec<OrderSet>> =
-            el.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
+            element.children_named("resource_set").map(|set| self.read_order_set(set)).collect();
         let Some(sets) = sets else {
-            return self.losses.add_significant(el, "it orders an unknown action");
+            return self.losses.add_plan_changing(element, "it orders an unknown action");
         };
         let sets = OrderSets { sets, strength, symmetric };
-        if !self.check_pair_limit(el, sets.max_pair_count()) {
+        if !self.check_pair_limit(element, sets.max_pair_count()) {
             return;
         }
         let pairs = sets.pairs();
         if pairs.is_empty() {
-            return self.losses.add_harmless(el, "its sets have no two members that are configured");
+            return self.losses.add_harmless(element, "its sets have no two members that are configured");
         }
-        constraint_sets::insert_numbered(&mut self.orders, el.id(), pairs);
-        self.sets.orders.insert(el.id().to_owned(), sets);
+        constraint_sets::insert_numbered(&mut self.orders, element.id(), pairs);
+        self.sets.orders.insert(element.id().to_owned(), sets);
     }
 
-    pub fn read_colocation(&mut self, el: XmlElement<'a>) {
-        let constraint_score = el.attr("score").map_or(Some(Score::INFINITY), parse_score);
+    pub fn read_colocation(&mut self, element: XmlElement<'a>) {
+        let constraint_score = element.attr("score").map_or(Some(Score::INFINITY), parse_score);
         let Some(constraint_score) = constraint_score else {
-            return self.losses.add_significant(el, "its score is not a number");
+            return self.losses.add_plan_changing(element, "its score is not a number");
         };
-        if el.child("resource_set").is_some() {
-            return self.read_colocation_sets(el, constraint_score);
+        if element.child("resource_set").is_some() {
+            return self.read_colocation_sets(element, constraint_score);
         }
-        let rsc = el.attr("rsc");
-        let with_rsc = el.attr("with-rsc");
-        let dependents = self.resolve_end(rsc);
-        let primaries = self.resolve_end(with_rsc);
+        let rsc = element.attr("rsc");
+        let with_rsc = element.attr("with-rsc");
+        let dependents = self.resolve_optional_name(rsc);
+        let primaries = self.resolve_optional_name(with_rsc);
         if dependents.is_empty() || primaries.is_empty() {
-            return self.report_unknown_ends(el, &[rsc, with_rsc]);
+            return self.report_unknown_resources(element, &[rsc, with_rsc]);
         }
         let are_both_tags = [rsc, with_rsc].into_iter().flatten().all(|name| !self.services.contains(name));
         if are_both_tags {
-            return self.losses.add_harmless(el, "one of its ends at most may mean several resources");
+            return self.losses.add_harmless(element, "one of its ends at most may mean several resources");
         }
-        let dependent_role = parse_role(el.attr("rsc-role"));
-        let primary_role = parse_role(el.attr("with-rsc-role"));
+        let dependent_role = parse_role(element.attr("rsc-role"));
+        let primary_role = parse_role(element.attr("with-rsc-role"));
         for dependent in &dependents {
             for primary in &primaries {
                 let dependent = ColocationEnd { resource: ResourceId::new(*dependent), role: dependent_role };
                 let primary = ColocationEnd { resource: ResourceId::new(*primary), role: primary_role };
-                self.add_colocation(el, constraint_score, dependent, primary);
+                self.add_colocation(element, constraint_score, dependent, primary);
             }
         }
     }
 
-    fn read_colocation_sets(&mut self, el: XmlElement<'a>, constraint_score: Score) {
-        let sets = el.children_named("resource_set").map(|set| self.read_colocation_set(set)).collect();
-        let (strength, weight) = set_strength(constraint_score);
-        let sets = ColocationSets { sets, strength, weight, node_label: node_label(el), influence: read_influence(el) };
-        if !self.check_pair_limit(el, sets.max_pair_count()) {
+    fn read_colocation_sets(&mut self, element: XmlElement<'a>, constraint_score: Score) {
+        let sets = element.children_named("resource_set").map(|set| self.read_colocation_set(set)).collect();
+        let (strength, weight) = resource_set_strength(constraint_score);
+        let sets = ColocationSets {
+            sets,
+            strength,
+            weight,
+            node_label: node_label(element),
+            influence: read_influence(element),
+        };
+        if !self.check_pair_limit(element, sets.max_pair_count()) {
             return;
         }
         let pairs = sets.pairs(|dependent| self.default_influence(dependent.as_str()));
         if pairs.is_empty() {
-            return self.losses.add_harmless(el, "its sets have no score, or no two members that are configured");
+            return self.losses.add_harmless(element, "its sets have no score, or no two members that are configured");
         }
-        constraint_sets::insert_numbered(&mut self.colocations, el.id(), pairs);
-        self.sets.colocations.insert(el.id().to_owned(), sets);
+        constraint_sets::insert_numbered(&mut self.colocations, element.id(), pairs);
+        self.sets.colocations.insert(element.id().to_owned(), sets);
     }
 
-    /// Whether the number of pairs is within the limits, for these sets alone and together with all sets before.
-    fn check_pair_limit(&mut self, el: XmlElement<'a>, size: usize) -> bool {
-        self.pair_count = self.pair_count.saturating_add(size);
-        let message = if size > MAX_PAIRS {
-            format!("its sets stand for {size} pairs; the limit is {MAX_PAIRS}")
+    /// Adds the pairs of one constraint with resource sets to the running total. Reports a loss and returns `false` if
+    /// this constraint or the total exceeds its limit.
+    fn check_pair_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
+        self.pair_count = self.pair_count.saturating_add(new_pair_count);
+        let message = if new_pair_count > MAX_PAIRS {
+            format!("its sets stand for {new_pair_count} pairs; the limit is {MAX_PAIRS}")
         } else if self.pair_count > MAX_TOTAL_PAIRS {
             format!("with its own, all sets stand for {} pairs; the limit is {MAX_TOTAL_PAIRS}", self.pair_count)
         } else {
             return true;
         };
-        self.losses.add_significant(el, message);
+        self.losses.add_plan_changing(element, message);
         false
     }
 
-    /// The influence of a colocation that does not set it: it depends on whether all members of the dependent are
-    /// critical.
+    /// The default for Pacemaker's `influence` attribute of a colocation. It is `Always` if all primitives of the
+    /// dependent resource have `critical=true`.
     fn default_influence(&self, name: &str) -> Influence {
         let members = self.services.primitives_of(name);
         let mut resources = members.iter().filter_map(|member| self.services.resources.get(*member));
         influence_from_bool(resources.all(|resource| resource.influence == Influence::Always))
     }
 
-    fn add_colocation(&mut self, el: XmlElement<'a>, score: Score, dependent: ColocationEnd, primary: ColocationEnd) {
+    fn add_colocation(
+        &mut self,
+        element: XmlElement<'a>,
+        score: Score,
+        dependent: ColocationEnd,
+        primary: ColocationEnd,
+    ) {
         // A colocation with score 0 has no effect.
         let Some((strength, weight)) = score_to_strength(score) else { return };
-        let influence = read_influence(el).unwrap_or_else(|| self.default_influence(dependent.resource.as_str()));
-        let colocation =
-            Colocation { resource: dependent, with: primary, strength, weight, node_label: node_label(el), influence };
-        insert_numbered(&mut self.colocations, el.id(), colocation);
+        let influence = read_influence(element).unwrap_or_else(|| self.default_influence(dependent.resource.as_str()));
+        let colocation = Colocation {
+            resource: dependent,
+            with: primary,
+            strength,
+            weight,
+            node_label: node_label(element),
+            influence,
+        };
+        insert_numbered(&mut self.colocations, element.id(), colocation);
     }
 }
 
@@ -274,18 +296,18 @@ fn is_sequential(set: XmlElement<'_>) -> bool {
 }
 
 /// Like [`score_to_strength`], but a score of 0 becomes a preference without weight.
-fn set_strength(score: Score) -> (Strength, u32) {
+fn resource_set_strength(score: Score) -> (Strength, u32) {
     score_to_strength(score).unwrap_or((Strength::Preferred, 0))
 }
 
-fn read_influence(el: XmlElement<'_>) -> Option<Influence> {
-    el.attr("influence").and_then(parse_bool).map(influence_from_bool)
+fn read_influence(element: XmlElement<'_>) -> Option<Influence> {
+    element.attr("influence").and_then(parse_bool).map(influence_from_bool)
 }
 
 fn influence_from_bool(always: bool) -> Influence {
     if always { Influence::Always } else { Influence::WhileStopped }
 }
 
-fn node_label(el: XmlElement<'_>) -> Option<String> {
-    el.attr("node-attribute").filter(|name| *name != "#uname").map(str::to_owned)
+fn node_label(element: XmlElement<'_>) -> Option<String> {
+    element.attr("node-attribute").filter(|name| *name != "#uname").map(str::to_owned)
 }

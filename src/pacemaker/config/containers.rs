@@ -1,9 +1,10 @@
-//! Resources inside others: the effect of the meta-attribute `container`.
+//! Applies the meta-attribute `container`, which says that a resource runs inside another resource.
 //!
-//! Input: the services. Output: for each such resource, the resource that it runs inside; if that is a remote node, a
-//! location on that node. See Pacemaker Explained, "container", and Pacemaker Remote.
+//! Input: the resources of the CIB. Output: the field `inside` of each resource with this meta-attribute. If the
+//! container provides a remote node, the resource gets a Location on that node instead. See Pacemaker Explained,
+//! "container", and Pacemaker Remote.
 //!
-//! Deliberately absent: planning. The planner makes a guest start and stop with its container
+//! Deliberately absent: planning. The planner makes a Pacemaker guest node start and stop with its container
 //! (`plan::pacemaker::remote`).
 
 use super::constraints::insert_numbered;
@@ -16,7 +17,8 @@ pub(crate) fn apply_containers(spec: &mut Spec, services: &CibServices<'_>) {
             continue;
         };
         let resource = ResourceId::new(*name);
-        let node = services.remotes.iter().find(|node| node.name == container || node.container == Some(container));
+        let node =
+            services.remote_connections.iter().find(|node| node.name == container || node.container == Some(container));
         match node {
             Some(node) => {
                 let nodes = NodeSelector::Names(vec![NodeId::new(node.name)]);

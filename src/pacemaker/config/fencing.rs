@@ -13,8 +13,8 @@ use crate::xml::XmlElement;
 use hafen_model::{DeviceId, FencingDevice};
 use std::collections::BTreeMap;
 
-/// Every fence device that is configured or appears in a history. If there is none, the watchdog, if it is used for
-/// fencing.
+/// Reads every fence device that is configured or appears in an operation history. If there is no device and watchdog
+/// fencing is enabled, returns one device for the watchdog.
 pub(crate) fn read_fence_devices<'a>(
     services: &CibServices<'a>,
     options: &CibOptions<'a>,
@@ -29,13 +29,15 @@ pub(crate) fn read_fence_devices<'a>(
             read_fence_device(primitive, default_device(primitive.agent_type), nodes, losses),
         );
     }
-    for el in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
-        // The copies of a cloned device are one device.
-        let name = el.id().split(':').next().unwrap_or("");
-        if el.attr("class") == Some("stonith") && !devices.contains_key(name) {
-            let agent = el.attr("type").unwrap_or("");
-            devices
-                .insert(DeviceId::new(name), ImportedFenceDevice { device: default_device(agent), served_nodes: None });
+    for element in node_states(status).flat_map(|state| lrm_resources(Some(state))) {
+        // Strip the replica number (`id:N`): all replicas of a cloned fence device count as one device.
+        let name = element.id().split(':').next().unwrap_or("");
+        if element.attr("class") == Some("stonith") && !devices.contains_key(name) {
+            let agent = element.attr("type").unwrap_or("");
+            devices.insert(
+                DeviceId::new(name),
+                ImportedFenceDevice { device: default_device(agent), fenceable_nodes: None },
+            );
         }
     }
     let watchdog_timeout_ms = options.duration_ms(&["fencing-watchdog-timeout", "stonith-watchdog-timeout"]);
@@ -43,14 +45,14 @@ pub(crate) fn read_fence_devices<'a>(
     {
         devices.insert(
             DeviceId::new("watchdog"),
-            ImportedFenceDevice { device: default_device("watchdog"), served_nodes: None },
+            ImportedFenceDevice { device: default_device("watchdog"), fenceable_nodes: None },
         );
     }
     devices
 }
 
-/// A device with this agent and no other settings. A Linux-HA style agent gets the prefix `stonith:`: it appears in
-/// plans, but is never run.
+/// A device with this agent and no other settings. A legacy Linux-HA agent (one not named `fence_…`) gets the prefix
+/// `stonith:`. hafen shows such an agent in plans, but never runs it.
 fn default_device(agent: &str) -> FencingDevice {
     if agent.starts_with("fence_") || agent == "watchdog" {
         FencingDevice::new(agent)
@@ -59,19 +61,21 @@ fn default_device(agent: &str) -> FencingDevice {
     }
 }
 
-/// The fencing levels of a node: those of the topology, or one level for each device that serves the node.
+/// The fencing levels of a node: the levels from `fencing-topology`, or else one level for each device that can fence
+/// the node.
 ///
-/// A device that serves only other nodes is left out, because it would switch off another machine.
+/// A fencing level is left out if one of its devices can only fence other nodes, because it would switch off the wrong
+/// machine.
 pub(crate) fn fencing_levels(
     configuration: XmlElement<'_>,
     facts: &CibNodeFacts<'_>,
-    fencers: &BTreeMap<DeviceId, ImportedFenceDevice>,
+    devices: &BTreeMap<DeviceId, ImportedFenceDevice>,
 ) -> Vec<Vec<DeviceId>> {
-    let mut levels = topology_levels(configuration, facts, fencers);
+    let mut levels = topology_levels(configuration, facts, devices);
     if levels.is_empty() {
-        levels = fencers.keys().map(|device| vec![device.clone()]).collect();
+        levels = devices.keys().map(|device| vec![device.clone()]).collect();
     }
-    levels.retain(|level| level.iter().all(|device| fencers[device].serves(facts.name)));
+    levels.retain(|level| level.iter().all(|device| devices[device].can_fence(facts.name)));
     levels
 }
 

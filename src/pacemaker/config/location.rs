@@ -1,15 +1,16 @@
 //! Location constraints.
 //!
-//! Input: an `rsc_location` and the nodes. Output: [`Location`]s. Rules stay rules, with two exceptions: a rule that
-//! only names nodes becomes a list of names, and a rule that a plan cannot evaluate is evaluated now and reported as a
-//! loss. See Pacemaker Explained, "Location" and "Rules".
+//! Input: an `rsc_location` and the nodes. Output: [`Location`]s. A Pacemaker rule normally becomes a hafen rule. There
+//! are two exceptions. A rule that only matches node names becomes a list of names. A rule that hafen's planner cannot
+//! evaluate is evaluated once during the import, and reported as a loss. See Pacemaker Explained, "Location" and
+//! "Rules".
 //!
-//! Deliberately absent: opt-in clusters. A location with weight 0 only names its nodes, and the planner knows what that
-//! means.
+//! Deliberately absent: special handling of opt-in clusters (`symmetric-cluster=false`). A location with score 0 is
+//! imported with weight 0, and the planner interprets it.
 
 use super::constraints::{ConstraintReader, insert_numbered, parse_role};
 use super::options::{IdResolver, score_or_zero};
-use super::resources::inherit;
+use super::resources::inherit_settings;
 use super::rules::{CibNodeFacts, CibRuleInput, rule_holds, to_model_rule};
 use super::transient::{self, TransientConstraint};
 use crate::loss::LossCollector;
@@ -19,10 +20,11 @@ use hafen_model::spec::defaults;
 use hafen_model::{Discovery, LabelComparison, Location, NodeId, NodeSelector, Operator, Role, Rule, Score, Strength};
 use std::collections::BTreeMap;
 
-/// The loss to report for a rule that a plan cannot evaluate.
-const FROZEN_RULE_MESSAGE: &str = "a plan cannot evaluate this rule again, so its present result is kept";
+/// The message for a rule that hafen's planner cannot evaluate. The import evaluates the rule once and keeps that
+/// result.
+const RULE_EVALUATED_ONCE_MESSAGE: &str = "a plan cannot evaluate this rule again, so its present result is kept";
 
-/// When a constraint is in force.
+/// The `lifetime` element of a location constraint, which says when the constraint is in force.
 struct ConstraintLifetime {
     rule: Option<Rule>,
     holds_now: bool,
@@ -56,10 +58,10 @@ impl<'a> RuleScore<'a> {
 }
 
 pub(crate) struct LocationReader<'l, 'a> {
-    pub ids: &'l IdResolver<'a>,
+    pub id_resolver: &'l IdResolver<'a>,
     pub nodes: &'l [CibNodeFacts<'a>],
-    /// Names of the nodes inside containers.
-    pub container_nodes: Vec<&'a str>,
+    /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
+    pub bundle_node_names: Vec<&'a str>,
     pub now: Option<i64>,
     pub locations: BTreeMap<String, Location>,
     /// Pairs of a resource and a node on which it must not be probed (`resource-discovery`).
@@ -67,46 +69,54 @@ pub(crate) struct LocationReader<'l, 'a> {
     pub transient_constraints: Vec<TransientConstraint>,
 }
 
-/// The score that a constraint gives each node. Nodes without an entry are not named by it.
-type NodeScores<'a> = BTreeMap<&'a str, Score>;
+/// The score that a location constraint gives each node, by node name. Nodes that the constraint does not match have no
+/// entry.
+type ScoreByNodeName<'a> = BTreeMap<&'a str, Score>;
 
 impl<'a> LocationReader<'_, 'a> {
-    pub fn read_location(&mut self, el: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
-        let Some(lifetime) = self.read_lifetime(el, constraints.losses) else { return };
+    pub fn read_location(&mut self, element: XmlElement<'a>, constraints: &mut ConstraintReader<'_, 'a>) {
+        let Some(lifetime) = self.read_lifetime(element, constraints.losses) else { return };
         let mut resources: Vec<(&'a str, Option<Role>)> = Vec::new();
-        let constraint_role = parse_promoted_role(el.attr("role"));
-        if let Some(rsc) = el.attr("rsc") {
+        let constraint_role = parse_promoted_role(element.attr("role"));
+        if let Some(rsc) = element.attr("rsc") {
             resources.extend(constraints.resolve_name(rsc).into_iter().map(|name| (name, constraint_role)));
         }
-        if let Some(pattern) = el.attr("rsc-pattern") {
-            match super::pattern::matching_names(pattern, constraints.services.top_level.iter().copied()) {
-                Some(matching) => resources.extend(matching.into_iter().map(|name| (name, constraint_role))),
-                None => constraints.losses.add_significant(el, "its pattern cannot be read"),
+        if let Some(pattern) = element.attr("rsc-pattern") {
+            match super::pattern::matching_names(pattern, constraints.services.top_level_ids.iter().copied()) {
+                Some(matching_resources) => {
+                    resources.extend(matching_resources.into_iter().map(|name| (name, constraint_role)))
+                }
+                None => constraints.losses.add_plan_changing(element, "its pattern cannot be read"),
             }
         }
-        for set in el.children_named("resource_set") {
+        for set in element.children_named("resource_set") {
             let role = parse_promoted_role(set.attr("role")).or(constraint_role);
-            resources.extend(constraints.set_members(set).into_iter().map(|name| (name, role)));
+            resources.extend(constraints.resource_set_members(set).into_iter().map(|name| (name, role)));
         }
         if resources.is_empty() {
-            return constraints.report_unknown_ends(el, &[el.attr("rsc")]);
+            return constraints.report_unknown_resources(element, &[element.attr("rsc")]);
         }
         for &(name, role) in &resources {
-            self.add_for_resource(el, name, role, &lifetime, constraints);
+            self.add_locations_for_resource(element, name, role, &lifetime, constraints);
         }
-        self.transient_constraints.extend(transient::read_transient(el, &resources, self.nodes, constraints.losses));
+        self.transient_constraints.extend(transient::read_transient_constraint(
+            element,
+            &resources,
+            self.nodes,
+            constraints.losses,
+        ));
     }
 
-    /// Reads when a constraint is in force. Returns `None` if it is not in force now, and a plan cannot find out when
-    /// it will be.
-    fn read_lifetime(&self, el: XmlElement<'a>, losses: &mut LossCollector) -> Option<ConstraintLifetime> {
-        let Some(rule_el) = el.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
+    /// Reads the `lifetime` of a constraint. Returns `None` if the constraint must be dropped: it is not in force now,
+    /// and hafen's planner cannot evaluate its lifetime rule later.
+    fn read_lifetime(&self, element: XmlElement<'a>, losses: &mut LossCollector) -> Option<ConstraintLifetime> {
+        let Some(rule_element) = element.child("lifetime").and_then(|lifetime| lifetime.child("rule")) else {
             return Some(ConstraintLifetime { rule: None, holds_now: true });
         };
-        let holds_now = rule_holds(rule_el, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
-        let rule = to_model_rule(rule_el, self.nodes);
+        let holds_now = rule_holds(rule_element, &CibRuleInput { now: self.now, ..CibRuleInput::default() });
+        let rule = to_model_rule(rule_element, self.nodes);
         if rule.is_none() {
-            losses.add_significant(rule_el, FROZEN_RULE_MESSAGE);
+            losses.add_plan_changing(rule_element, RULE_EVALUATED_ONCE_MESSAGE);
             if !holds_now {
                 return None;
             }
@@ -115,92 +125,108 @@ impl<'a> LocationReader<'_, 'a> {
     }
 
     /// Adds the locations that a constraint gives one of its resources.
-    fn add_for_resource(
+    fn add_locations_for_resource(
         &mut self,
-        el: XmlElement<'a>,
-        name: &'a str,
+        element: XmlElement<'a>,
+        resource_name: &'a str,
         role: Option<Role>,
         lifetime: &ConstraintLifetime,
         constraints: &mut ConstraintReader<'_, 'a>,
     ) {
-        let is_first = !self.locations.contains_key(el.id());
-        let previous_count = self.locations.len();
-        let mut named_scores = NodeScores::new();
-        if let Some((node, score)) = self.read_node_score(el, constraints.losses) {
-            named_scores.insert(node, score);
+        let is_first_location = !self.locations.contains_key(element.id());
+        let previous_location_count = self.locations.len();
+        let mut matched_node_scores = ScoreByNodeName::new();
+        if let Some((node, score)) = self.read_node_score(element, constraints.losses) {
+            matched_node_scores.insert(node, score);
             if lifetime.rule.is_some() {
-                self.add_rule(el.id(), name, role, lifetime.restrict(node_name_rule(node)), RuleScore::Fixed(score));
+                self.add_rule_location(
+                    element.id(),
+                    resource_name,
+                    role,
+                    lifetime.restrict(node_name_rule(node)),
+                    RuleScore::Fixed(score),
+                );
             } else {
-                self.add_by_score(el.id(), name, role, &named_scores);
+                self.add_locations_by_score(element.id(), resource_name, role, &matched_node_scores);
             }
         }
-        for rule in el.children_named("rule") {
+        for rule in element.children_named("rule") {
             let role = parse_promoted_role(rule.attr("role")).or(role);
-            let scores = self.evaluate_rule(rule, name, constraints);
+            let scores = self.evaluate_rule(rule, resource_name, constraints);
             match to_model_rule(rule, self.nodes) {
                 Some(model_rule) if lifetime.rule.is_some() || !only_names_nodes(&model_rule) => {
-                    self.add_rule(el.id(), name, role, lifetime.restrict(model_rule), RuleScore::of(rule));
+                    self.add_rule_location(
+                        element.id(),
+                        resource_name,
+                        role,
+                        lifetime.restrict(model_rule),
+                        RuleScore::of(rule),
+                    );
                 }
                 // A rule that only names nodes is written as a list of names.
-                Some(_) if rule.attr("score-attribute").is_none() => self.add_by_score(el.id(), name, role, &scores),
+                Some(_) if rule.attr("score-attribute").is_none() => {
+                    self.add_locations_by_score(element.id(), resource_name, role, &scores)
+                }
                 Some(_) | None => {
-                    constraints.losses.add_significant(rule, FROZEN_RULE_MESSAGE);
-                    self.add_by_score(el.id(), name, role, &scores);
+                    constraints.losses.add_plan_changing(rule, RULE_EVALUATED_ONCE_MESSAGE);
+                    self.add_locations_by_score(element.id(), resource_name, role, &scores);
                 }
             }
-            named_scores.extend(scores);
+            matched_node_scores.extend(scores);
         }
         if !lifetime.holds_now {
-            named_scores.clear();
+            matched_node_scores.clear();
         }
-        let is_single_location = is_first && self.locations.len() == previous_count + 1;
-        self.apply_discovery(el, name, role, &named_scores, is_single_location);
+        let is_single_location = is_first_location && self.locations.len() == previous_location_count + 1;
+        self.apply_discovery(element, resource_name, role, &matched_node_scores, is_single_location);
     }
 
-    /// The attributes `node` and `score` of a constraint. Reports a node that does not exist.
-    fn read_node_score(&self, el: XmlElement<'a>, losses: &mut LossCollector) -> Option<(&'a str, Score)> {
-        let name = el.attr("node")?;
+    /// Reads the attributes `node` and `score` of a constraint. Reports a node that does not exist.
+    fn read_node_score(&self, element: XmlElement<'a>, losses: &mut LossCollector) -> Option<(&'a str, Score)> {
+        let name = element.attr("node")?;
         let node = match self.nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(name)) {
             Some(facts) => facts.name,
-            None if self.container_nodes.contains(&name) => name,
+            None if self.bundle_node_names.contains(&name) => name,
             None => {
-                losses.add_harmless(el, format!("there is no node `{name}`"));
+                losses.add_harmless(element, format!("there is no node `{name}`"));
                 return None;
             }
         };
-        let score = el.attr("score").map_or(Some(Score::ZERO), parse_score)?;
+        let score = element.attr("score").map_or(Some(Score::ZERO), parse_score)?;
         Some((node, score))
     }
 
-    /// Applies `resource-discovery`. `named_scores` has the nodes that the constraint names now, and
-    /// `is_single_location` says whether it became exactly one Location.
+    /// Applies the constraint's `resource-discovery`, which limits where the resource is probed. `matched_node_scores`
+    /// has the nodes that the constraint matches now. `is_single_location` says whether the constraint became exactly
+    /// one Location.
     fn apply_discovery(
         &mut self,
-        el: XmlElement<'a>,
-        name: &'a str,
+        element: XmlElement<'a>,
+        resource_name: &'a str,
         role: Option<Role>,
-        named_scores: &NodeScores<'a>,
+        matched_node_scores: &ScoreByNodeName<'a>,
         is_single_location: bool,
     ) {
-        let discovery = match el.attr("resource-discovery") {
+        let discovery = match element.attr("resource-discovery") {
             Some("exclusive") => Discovery::Exclusive,
             Some("never") => Discovery::Never,
             Some(_) | None => return,
         };
         let is_exclusive = discovery == Discovery::Exclusive;
         if is_exclusive {
-            let other_nodes = self.nodes.iter().filter(|facts| !named_scores.contains_key(facts.name));
-            self.skipped_probes.extend(other_nodes.map(|facts| (name, facts.name)));
+            let other_nodes = self.nodes.iter().filter(|facts| !matched_node_scores.contains_key(facts.name));
+            self.skipped_probes.extend(other_nodes.map(|facts| (resource_name, facts.name)));
         } else {
-            self.skipped_probes.extend(named_scores.keys().map(|node| (name, *node)));
+            self.skipped_probes.extend(matched_node_scores.keys().map(|node| (resource_name, *node)));
         }
-        // A constraint on the promoted role names no node where the copies themselves may run.
+        // `exclusive` allows the resource only on the nodes that the constraint matches. A constraint for the promoted
+        // role matches no node for starting a replica, so the resource may run nowhere.
         if is_exclusive && role == Some(Role::Promoted) {
-            return self.forbid_everywhere(el.id(), name);
+            return self.forbid_everywhere(element.id(), resource_name);
         }
-        // If there is only one Location, discovery is a field of it.
+        // If the constraint became a single Location, store the discovery mode in that Location.
         if is_single_location
-            && let Some(location) = self.locations.get_mut(el.id())
+            && let Some(location) = self.locations.get_mut(element.id())
             && location.role.is_none()
         {
             location.discovery = discovery;
@@ -209,34 +235,43 @@ impl<'a> LocationReader<'_, 'a> {
         if !is_exclusive {
             return;
         }
-        if named_scores.is_empty() {
-            return self.forbid_everywhere(el.id(), name);
+        if matched_node_scores.is_empty() {
+            return self.forbid_everywhere(element.id(), resource_name);
         }
-        // One more Location names all the nodes, so that those of other exclusive constraints remain allowed.
-        let nodes = NodeSelector::Names(named_scores.keys().map(|node| NodeId::new(*node)).collect());
+        // Add a Location with score 0 that lists all matched nodes and carries the discovery mode. Do not forbid the
+        // other nodes, because another exclusive constraint may allow them.
+        let nodes = NodeSelector::Names(matched_node_scores.keys().map(|node| NodeId::new(*node)).collect());
         let (strength, weight) = location_strength(Score::ZERO);
-        let location = Location { strength, weight, discovery, ..Location::new(name, nodes) };
-        insert_numbered(&mut self.locations, el.id(), location);
+        let location = Location { strength, weight, discovery, ..Location::new(resource_name, nodes) };
+        insert_numbered(&mut self.locations, element.id(), location);
     }
 
-    fn forbid_everywhere(&mut self, id: &str, name: &str) {
-        let scores: NodeScores<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
-        self.add_by_score(id, name, None, &scores);
+    fn forbid_everywhere(&mut self, constraint_id: &str, resource_name: &str) {
+        let scores: ScoreByNodeName<'a> = self.nodes.iter().map(|facts| (facts.name, Score::NEVER)).collect();
+        self.add_locations_by_score(constraint_id, resource_name, None, &scores);
     }
 
     /// Adds a location with a rule.
-    fn add_rule(&mut self, id: &str, name: &str, role: Option<Role>, rule: Rule, score: RuleScore<'_>) {
-        let mut location = Location { role, ..Location::new(name, NodeSelector::Rule(rule)) };
+    fn add_rule_location(
+        &mut self,
+        constraint_id: &str,
+        resource_name: &str,
+        role: Option<Role>,
+        rule: Rule,
+        score: RuleScore<'_>,
+    ) {
+        let mut location = Location { role, ..Location::new(resource_name, NodeSelector::Rule(rule)) };
         match score {
             RuleScore::Fixed(score) => (location.strength, location.weight) = location_strength(score),
             RuleScore::FromAttribute(attribute) => {
                 location.strength = Strength::Preferred;
-                // The attribute replaces the weight, so the default keeps it out of the manifest.
+                // The weight is unused, because the node attribute supplies the score. Set it to the default, so that
+                // the manifest omits it.
                 location.weight = defaults::WEIGHT;
                 location.weight_from = Some(attribute.to_owned());
             }
         }
-        insert_numbered(&mut self.locations, id, location);
+        insert_numbered(&mut self.locations, constraint_id, location);
     }
 
     /// The score of each node on which a rule holds now.
@@ -245,20 +280,21 @@ impl<'a> LocationReader<'_, 'a> {
         rule: XmlElement<'a>,
         name: &str,
         constraints: &ConstraintReader<'_, 'a>,
-    ) -> NodeScores<'a> {
-        let mut scores = NodeScores::new();
+    ) -> ScoreByNodeName<'a> {
+        let mut scores = ScoreByNodeName::new();
         let services = constraints.services;
         let primitive = if uses_value_source(rule) {
-            services.primitives_of(name).first().and_then(|id| services.primitives.get(id))
+            services.primitives_of(name).first().and_then(|constraint_id| services.primitives.get(constraint_id))
         } else {
             None
         };
         for facts in self.nodes {
             let rule_input = CibRuleInput { node: Some(facts), now: self.now, ..CibRuleInput::default() };
-            // A parameter may differ from node to node.
+            // Evaluate the resource's parameters for each node, because rules can give them different values on
+            // different nodes.
             let params = primitive.map(|primitive| {
-                let mut params = self.ids.block_values(primitive.el, "instance_attributes", &rule_input);
-                inherit(&mut params, &primitive.params);
+                let mut params = self.id_resolver.block_values(primitive.element, "instance_attributes", &rule_input);
+                inherit_settings(&mut params, &primitive.params);
                 params
             });
             let rule_input = CibRuleInput {
@@ -279,16 +315,23 @@ impl<'a> LocationReader<'_, 'a> {
         scores
     }
 
-    /// Adds one location for all nodes with the same score.
-    pub fn add_by_score(&mut self, id: &str, name: &str, role: Option<Role>, scores: &NodeScores<'_>) {
-        let mut by_score: BTreeMap<Score, Vec<NodeId>> = BTreeMap::new();
+    /// Groups the nodes by score, and adds one Location for each group.
+    pub fn add_locations_by_score(
+        &mut self,
+        constraint_id: &str,
+        resource_name: &str,
+        role: Option<Role>,
+        scores: &ScoreByNodeName<'_>,
+    ) {
+        let mut nodes_by_score: BTreeMap<Score, Vec<NodeId>> = BTreeMap::new();
         for (node, score) in scores {
-            by_score.entry(*score).or_default().push(NodeId::new(*node));
+            nodes_by_score.entry(*score).or_default().push(NodeId::new(*node));
         }
-        for (score, nodes) in by_score {
+        for (score, nodes) in nodes_by_score {
             let (strength, weight) = location_strength(score);
-            let location = Location { strength, weight, role, ..Location::new(name, NodeSelector::Names(nodes)) };
-            insert_numbered(&mut self.locations, id, location);
+            let location =
+                Location { strength, weight, role, ..Location::new(resource_name, NodeSelector::Names(nodes)) };
+            insert_numbered(&mut self.locations, constraint_id, location);
         }
     }
 }
@@ -298,7 +341,8 @@ fn location_strength(score: Score) -> (Strength, u32) {
     match score {
         Score::NEVER => (Strength::Forbidden, 1),
         score if score < Score::ZERO => (Strength::Avoid, score.value().unsigned_abs()),
-        // With plus infinity, other nodes remain as a fallback. `Required` would exclude them.
+        // Even a score of INFINITY becomes `Preferred`: Pacemaker still allows other nodes as a fallback, and
+        // `Required` would exclude them.
         score => (Strength::Preferred, score.value().unsigned_abs()),
     }
 }
@@ -332,8 +376,8 @@ fn uses_value_source(rule: XmlElement<'_>) -> bool {
     rule.children().any(|child| child.attr("value-source").is_some() || uses_value_source(child))
 }
 
-/// Keeps only the promoted role. An instance always starts unpromoted, so a location for that role applies to every
-/// instance.
+/// Parses the role of a location constraint: `Some` for the promoted role, `None` (any role) otherwise. Every replica
+/// starts unpromoted, so a constraint for the unpromoted role applies to all replicas.
 fn parse_promoted_role(text: Option<&str>) -> Option<Role> {
     parse_role(text).filter(|role| *role == Role::Promoted)
 }

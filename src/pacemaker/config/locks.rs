@@ -1,5 +1,5 @@
-//! Adds the effects of some constraints and of shutdowns: resources that are not probed on a node, and resources that
-//! wait for their node to return.
+//! Applies two Pacemaker features: `resource-discovery`, which skips probes on some nodes, and `shutdown-lock`, which
+//! makes a resource wait until its cleanly stopped node returns.
 //!
 //! Input: state and spec as read so far. Output: probes and locations.
 
@@ -13,7 +13,8 @@ use crate::xml::XmlElement;
 use hafen_model::{InstanceId, Location, MonitorResult, NodeId, NodeSelector, ResourceId, Spec, Strength};
 use hafen_state::{ClaimKey, Probe, ProbeKey, State};
 
-/// Records a resource as stopped on the nodes where it is not probed.
+/// Adds a "stopped" probe result for each pair of resource and node in `skipped_probes`, because Pacemaker does not
+/// probe there.
 pub(crate) fn record_skipped_probes(
     state: &mut State,
     spec: &Spec,
@@ -38,8 +39,8 @@ pub(crate) fn record_skipped_probes(
     }
 }
 
-/// Makes resources wait for their node if it was shut down cleanly (Pacemaker Explained, `shutdown-lock`).
-/// Returns the histories of these resources.
+/// Applies `shutdown-lock` (see Pacemaker Explained): a resource whose node was shut down cleanly is forbidden on all
+/// other nodes. Returns the `lrm_resource` elements of the locked resources.
 pub(crate) fn apply_shutdown_locks<'a>(
     spec: &mut Spec,
     services: &CibServices<'_>,
@@ -53,33 +54,33 @@ pub(crate) fn apply_shutdown_locks<'a>(
     if !options.bool_or(&["shutdown-lock"], false) {
         return locked_histories;
     }
-    let limit_secs = options.duration_ms(&["shutdown-lock-limit"]).unwrap_or(0) / 1000;
+    let lock_limit_secs = options.duration_ms(&["shutdown-lock-limit"]).unwrap_or(0) / 1000;
     for node in nodes {
         let name = facts[node.facts_index].name;
-        let is_away = node.condition != CibNodeCondition::Online || node.is_shutting_down;
-        for el in lrm_resources(node.state_el) {
-            let Some(primitive) = services.primitives.get(el.id()) else { continue };
+        let is_down_or_stopping = node.condition != CibNodeCondition::Online || node.is_shutting_down;
+        for element in lrm_resources(node.state_element) {
+            let Some(primitive) = services.primitives.get(element.id()) else { continue };
             if primitive.clone_id.is_some() || primitive.is_fence_device() {
                 continue;
             }
-            let locked_since = el
+            let locked_since = element
                 .attr("shutdown-lock")
                 .and_then(|locked_since| locked_since.parse::<i64>().ok())
                 .filter(|locked_since| *locked_since > 0);
-            let has_expired = limit_secs > 0
+            let has_expired = lock_limit_secs > 0
                 && locked_since
                     .zip(now)
-                    .is_some_and(|(locked_since, now)| now >= locked_since.saturating_add_unsigned(limit_secs));
-            let key = ClaimKey { instance: InstanceId::plain(primitive.el.id()), node: NodeId::new(name) };
+                    .is_some_and(|(locked_since, now)| now >= locked_since.saturating_add_unsigned(lock_limit_secs));
+            let key = ClaimKey { instance: InstanceId::plain(primitive.element.id()), node: NodeId::new(name) };
             let is_stopping = state.claims.contains_key(&key) && node.is_shutting_down;
-            if !is_away || has_expired || (locked_since.is_none() && !is_stopping) {
+            if !is_down_or_stopping || has_expired || (locked_since.is_none() && !is_stopping) {
                 continue;
             }
             let other_nodes: Vec<NodeId> = spec.nodes.keys().filter(|other| other.as_str() != name).cloned().collect();
             let nodes = NodeSelector::Names(other_nodes);
-            let location = Location { strength: Strength::Forbidden, ..Location::new(el.id(), nodes) };
-            spec.locations.insert(format!("shutdown-lock-{}", el.id()), location);
-            locked_histories.push(el);
+            let location = Location { strength: Strength::Forbidden, ..Location::new(element.id(), nodes) };
+            spec.locations.insert(format!("shutdown-lock-{}", element.id()), location);
+            locked_histories.push(element);
         }
     }
     locked_histories

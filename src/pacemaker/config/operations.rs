@@ -1,15 +1,15 @@
 //! The operations of a primitive: interval, timeout, and the consequence of a failure.
 //!
-//! Input: its `op` elements, those of its template, and `op_defaults`. Output: a list of [`CibOperation`]s, and the
-//! same as operations of the spec. An attribute of the `op` takes precedence over its meta-attributes, and those over
-//! `op_defaults` (Pacemaker Explained, "Operation Properties").
+//! Input: its `op` elements, those of its template, and `op_defaults`. Output: a list of [`CibOperation`]s, and their
+//! conversion to the operation settings of the spec. An attribute of the `op` takes precedence over its
+//! meta-attributes, and those over `op_defaults` (Pacemaker Explained, "Operation Properties").
 //!
-//! Deliberately absent: the judgement of failures (see `history`).
+//! Deliberately absent: deciding whether an operation has failed (see `history`).
 
 use super::constraints::parse_role;
 use super::options::{IdResolver, NvPairs, to_owned_map};
-use super::resources::inherit;
-use super::rules::{CibRuleInput, OpFacts};
+use super::resources::inherit_settings;
+use super::rules::{CibRuleInput, OperationFacts};
 use crate::loss::LossCollector;
 use crate::values::{parse_bool, parse_duration_ms};
 use crate::xml::XmlElement;
@@ -19,7 +19,7 @@ use hafen_model::{
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Pacemaker's default, which need not be that of manifests.
+/// Pacemaker's default timeout of an operation. It may differ from the default in hafen's manifests.
 const DEFAULT_TIMEOUT_MS: u64 = 20_000;
 
 /// One operation of a primitive.
@@ -28,107 +28,108 @@ pub(crate) struct CibOperation {
     pub name: String,
     pub interval_ms: u64,
     pub timeout_ms: u64,
-    /// Only for the promoted role.
-    pub for_promoted: bool,
+    /// Whether the operation applies only to the promoted role.
+    pub is_for_promoted_role: bool,
     /// A monitor for nodes where the resource should be stopped (`role="Stopped"`).
-    pub for_stopped: bool,
-    /// `None` if the CIB does not set it.
+    pub is_for_stopped_role: bool,
+    /// The consequence of a failure (`on-fail`). `None` if the CIB does not set it.
     pub on_fail: Option<OnFail>,
     pub enabled: bool,
-    /// The check level of a monitor (`OCF_CHECK_LEVEL`): its own parameter, or else that of the resource.
+    /// How thoroughly a monitor checks (`OCF_CHECK_LEVEL`). The value comes from the operation's parameters, or else
+    /// from the resource's.
     pub depth: Option<u32>,
     /// Parameters that only this operation gets.
     pub params: BTreeMap<String, String>,
 }
 
 /// The operations of a primitive, followed by those of its template that it does not override.
-pub(crate) fn read_ops<'a>(
-    ids: &IdResolver<'a>,
-    el: XmlElement<'a>,
+pub(crate) fn read_operations<'a>(
+    id_resolver: &IdResolver<'a>,
+    element: XmlElement<'a>,
     template: Option<XmlElement<'a>>,
     defaults: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     fencing_enabled: bool,
     params: &NvPairs<'_>,
 ) -> Vec<CibOperation> {
-    let mut ops: Vec<CibOperation> = Vec::new();
-    let depth = check_depth_in(params);
-    for owner in [Some(el), template].into_iter().flatten() {
-        let is_inherited = owner.index() != el.index();
-        let operation_blocks = owner.children_named("operations").filter_map(|operations| ids.resolve(operations));
-        for op in
-            operation_blocks.flat_map(|operations| operations.children_named("op")).filter_map(|op| ids.resolve(op))
+    let mut operations: Vec<CibOperation> = Vec::new();
+    let depth = parse_check_level(params);
+    for primitive_or_template in [Some(element), template].into_iter().flatten() {
+        let is_inherited = primitive_or_template.index() != element.index();
+        let operation_blocks =
+            primitive_or_template.children_named("operations").filter_map(|block| id_resolver.resolve(block));
+        for op in operation_blocks.flat_map(|block| block.children_named("op")).filter_map(|op| id_resolver.resolve(op))
         {
-            let mut op = read_op(ids, op, defaults, rule_input, fencing_enabled);
+            let mut op = read_operation(id_resolver, op, defaults, rule_input, fencing_enabled);
             op.depth = if op.name == "monitor" { op.depth.or(depth) } else { None };
-            let is_overridden =
-                is_inherited && ops.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
+            let is_overridden = is_inherited
+                && operations.iter().any(|other| other.name == op.name && other.interval_ms == op.interval_ms);
             if !is_overridden {
-                ops.push(op);
+                operations.push(op);
             }
         }
     }
-    ops
+    operations
 }
 
 /// The value of `OCF_CHECK_LEVEL` among these parameters, if it is a number.
-pub(crate) fn check_depth_in(params: &NvPairs<'_>) -> Option<u32> {
+pub(crate) fn parse_check_level(params: &NvPairs<'_>) -> Option<u32> {
     params.get(CHECK_LEVEL_VARIABLE).and_then(|depth| depth.trim().parse().ok())
 }
 
 /// The settings of an `op` element. Its attributes take precedence over `values`.
 struct OpSettings<'a> {
-    el: XmlElement<'a>,
+    element: XmlElement<'a>,
     values: NvPairs<'a>,
 }
 
 impl<'a> OpSettings<'a> {
     fn get(&self, name: &str) -> Option<&'a str> {
-        self.el.attr(name).or_else(|| self.values.get(name).copied())
+        self.element.attr(name).or_else(|| self.values.get(name).copied())
     }
 }
 
-fn read_op<'a>(
-    ids: &IdResolver<'a>,
-    el: XmlElement<'a>,
+fn read_operation<'a>(
+    id_resolver: &IdResolver<'a>,
+    element: XmlElement<'a>,
     defaults: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     fencing_enabled: bool,
 ) -> CibOperation {
-    let name = el.attr("name").unwrap_or("");
-    let instance_attrs = ids.block_values(el, "instance_attributes", rule_input);
-    let mut settings = OpSettings { el, values: ids.block_values(el, "meta_attributes", rule_input) };
-    inherit(&mut settings.values, &instance_attrs);
-    // The rules in `op_defaults` may ask for the interval, so it cannot come from there.
+    let name = element.attr("name").unwrap_or("");
+    let instance_attrs = id_resolver.block_values(element, "instance_attributes", rule_input);
+    let mut settings = OpSettings { element, values: id_resolver.block_values(element, "meta_attributes", rule_input) };
+    inherit_settings(&mut settings.values, &instance_attrs);
+    // Read the interval before applying `op_defaults`, because the rules in `op_defaults` may depend on the interval.
     let interval_ms = settings.get("interval").and_then(parse_duration_ms).unwrap_or(0);
-    inherit(&mut settings.values, &op_defaults(ids, defaults, rule_input, name, interval_ms));
+    inherit_settings(&mut settings.values, &op_defaults(id_resolver, defaults, rule_input, name, interval_ms));
     let role = settings.get("role");
-    let for_promoted = parse_role(role) == Some(Role::Promoted);
+    let is_for_promoted_role = parse_role(role) == Some(Role::Promoted);
     CibOperation {
         name: name.to_owned(),
         interval_ms,
         timeout_ms: settings.get("timeout").and_then(parse_duration_ms).unwrap_or(DEFAULT_TIMEOUT_MS),
-        for_promoted,
-        for_stopped: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
+        is_for_promoted_role,
+        is_for_stopped_role: role.is_some_and(|role| role.eq_ignore_ascii_case("stopped")),
         on_fail: settings
             .get("on-fail")
-            .and_then(|text| parse_on_fail(text, name, interval_ms, for_promoted, fencing_enabled)),
+            .and_then(|text| parse_on_fail(text, name, interval_ms, is_for_promoted_role, fencing_enabled)),
         enabled: settings.get("enabled").and_then(parse_bool).unwrap_or(true),
-        depth: check_depth_in(&instance_attrs),
+        depth: parse_check_level(&instance_attrs),
         params: to_owned_map(&instance_attrs),
     }
 }
 
 /// The settings that `op_defaults` contains for an operation.
 pub(crate) fn op_defaults<'a>(
-    ids: &IdResolver<'a>,
+    id_resolver: &IdResolver<'a>,
     defaults: Option<XmlElement<'a>>,
     rule_input: &CibRuleInput<'_>,
     name: &str,
     interval_ms: u64,
 ) -> NvPairs<'a> {
-    let rule_input = CibRuleInput { op: Some(OpFacts { name, interval_ms }), ..*rule_input };
-    defaults.map(|el| ids.block_values(el, "meta_attributes", &rule_input)).unwrap_or_default()
+    let rule_input = CibRuleInput { op: Some(OperationFacts { name, interval_ms }), ..*rule_input };
+    defaults.map(|element| id_resolver.block_values(element, "meta_attributes", &rule_input)).unwrap_or_default()
 }
 
 /// Parses `on-fail`. Returns `None` if this operation does not allow the value, so that the default applies.
@@ -136,7 +137,7 @@ pub(crate) fn parse_on_fail(
     text: &str,
     name: &str,
     interval_ms: u64,
-    for_promoted: bool,
+    is_for_promoted_role: bool,
     fencing_enabled: bool,
 ) -> Option<OnFail> {
     Some(match text {
@@ -149,7 +150,9 @@ pub(crate) fn parse_on_fail(
         "fence" if name == "stop" => OnFail::Block,
         "fence" => OnFail::Stop,
         "migrate" => OnFail::Move,
-        "demote" if name == "promote" || (name == "monitor" && for_promoted && interval_ms > 0) => OnFail::Demote,
+        "demote" if name == "promote" || (name == "monitor" && is_for_promoted_role && interval_ms > 0) => {
+            OnFail::Demote
+        }
         _ => return None,
     })
 }
@@ -164,7 +167,10 @@ pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
 }
 
 /// The operations in the form of the spec. Start, stop and monitor are always included.
-pub(crate) fn to_spec_operations(ops: &[CibOperation], fencing_enabled: bool) -> BTreeMap<OpName, OperationSettings> {
+pub(crate) fn to_spec_operations(
+    operations: &[CibOperation],
+    fencing_enabled: bool,
+) -> BTreeMap<OpName, OperationSettings> {
     let mut spec_operations = BTreeMap::new();
     for (name, op_name) in [(OpName::Start, "start"), (OpName::Stop, "stop"), (OpName::Monitor, "monitor")] {
         let timeout = Duration::from_millis(DEFAULT_TIMEOUT_MS);
@@ -173,7 +179,7 @@ pub(crate) fn to_spec_operations(ops: &[CibOperation], fencing_enabled: bool) ->
             OperationSettings { interval: Duration::ZERO, timeout, on_fail: default_on_fail(op_name, fencing_enabled) },
         );
     }
-    for (name, op) in select_operations(ops).regular {
+    for (name, op) in select_operations(operations).by_name {
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         let interval = Duration::from_millis(if is_recurring { op.interval_ms } else { 0 });
         let on_fail = op.on_fail.unwrap_or_else(|| default_on_fail(&op.name, fencing_enabled));
@@ -183,12 +189,12 @@ pub(crate) fn to_spec_operations(ops: &[CibOperation], fencing_enabled: bool) ->
     spec_operations
 }
 
-/// The check levels of the monitors.
-pub(crate) fn monitor_depths(ops: &[CibOperation]) -> MonitorDepths {
-    let selected = select_operations(ops);
+/// The `OCF_CHECK_LEVEL` of each monitor of a resource.
+pub(crate) fn monitor_depths(operations: &[CibOperation]) -> MonitorDepths {
+    let selected = select_operations(operations);
     MonitorDepths {
-        monitor: selected.regular.get(&OpName::Monitor).and_then(|op| op.depth),
-        monitor_promoted: selected.regular.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
+        monitor: selected.by_name.get(&OpName::Monitor).and_then(|op| op.depth),
+        monitor_promoted: selected.by_name.get(&OpName::MonitorPromoted).and_then(|op| op.depth),
         deep: selected.deep.map(|op| DeepMonitor {
             interval: Duration::from_millis(op.interval_ms),
             timeout: Duration::from_millis(op.timeout_ms),
@@ -197,37 +203,39 @@ pub(crate) fn monitor_depths(ops: &[CibOperation]) -> MonitorDepths {
     }
 }
 
-/// The operations that a manifest can express.
+/// The CIB operations that are imported. A manifest allows one operation per name, plus one more thorough "deep"
+/// monitor.
 struct SelectedOperations<'o> {
-    regular: BTreeMap<OpName, &'o CibOperation>,
+    by_name: BTreeMap<OpName, &'o CibOperation>,
     deep: Option<&'o CibOperation>,
 }
 
-/// Selects the first operation of each name. Among monitors the lowest check level wins, and the first monitor with a
-/// higher level becomes the deep monitor.
-fn select_operations(ops: &[CibOperation]) -> SelectedOperations<'_> {
-    let enabled_ops = ops.iter().filter(|op| op.enabled);
-    let mut regular: BTreeMap<OpName, &CibOperation> = BTreeMap::new();
+/// Selects the operations to import: the first enabled one of each name. Among monitors, the one with the lowest
+/// `OCF_CHECK_LEVEL` is selected. The first recurring monitor with a higher check level becomes the manifest's
+/// `monitorDeep`.
+fn select_operations(operations: &[CibOperation]) -> SelectedOperations<'_> {
+    let enabled_ops = operations.iter().filter(|op| op.enabled);
+    let mut by_name: BTreeMap<OpName, &CibOperation> = BTreeMap::new();
     for op in enabled_ops.clone() {
         let Some(name) = op.op_name() else { continue };
-        if regular.get(&name).is_none_or(|selected| op.selection_key() < selected.selection_key()) {
-            regular.insert(name, op);
+        if by_name.get(&name).is_none_or(|selected| op.selection_key() < selected.selection_key()) {
+            by_name.insert(name, op);
         }
     }
-    let Some(monitor) = regular.get(&OpName::Monitor) else { return SelectedOperations { regular, deep: None } };
+    let Some(monitor) = by_name.get(&OpName::Monitor) else { return SelectedOperations { by_name, deep: None } };
     let mut recurring_monitors = enabled_ops.filter(|op| op.interval_ms > 0 && op.op_name() == Some(OpName::Monitor));
     let deep = recurring_monitors.find(|op| op.effective_depth() > monitor.effective_depth());
-    SelectedOperations { regular, deep }
+    SelectedOperations { by_name, deep }
 }
 
 impl CibOperation {
-    /// Of the operations with one name, that with the lowest key is selected. A monitor without an interval comes
-    /// last, because it only has the settings of probes.
+    /// The sort key that chooses among operations with the same name: the lowest key wins. A monitor without an
+    /// interval sorts last, because it only configures probes.
     fn selection_key(&self) -> (bool, u32) {
         (self.interval_ms == 0, self.effective_depth())
     }
 
-    /// The depth that an agent assumes.
+    /// The `OCF_CHECK_LEVEL` of this operation, or 0 if it is not set, which is what agents assume.
     fn effective_depth(&self) -> u32 {
         self.depth.unwrap_or(0)
     }
@@ -237,8 +245,8 @@ impl CibOperation {
         Some(match self.name.as_str() {
             "start" => OpName::Start,
             "stop" => OpName::Stop,
-            "monitor" if self.for_stopped => return None,
-            "monitor" if self.for_promoted => OpName::MonitorPromoted,
+            "monitor" if self.is_for_stopped_role => return None,
+            "monitor" if self.is_for_promoted_role => OpName::MonitorPromoted,
             "monitor" => OpName::Monitor,
             "promote" => OpName::Promote,
             "demote" => OpName::Demote,
@@ -251,31 +259,38 @@ impl CibOperation {
     }
 }
 
-/// Reports the operations of the primitive `el` that a manifest cannot express.
-pub(crate) fn report_dropped_operations(el: XmlElement<'_>, ops: &[CibOperation], losses: &mut LossCollector) {
-    let SelectedOperations { regular, deep } = select_operations(ops);
-    for op in ops.iter().filter(|op| op.enabled) {
+/// Reports the operations of the primitive `element` that a manifest cannot express.
+pub(crate) fn report_dropped_operations(
+    element: XmlElement<'_>,
+    operations: &[CibOperation],
+    losses: &mut LossCollector,
+) {
+    let SelectedOperations { by_name, deep } = select_operations(operations);
+    for op in operations.iter().filter(|op| op.enabled) {
         let interval = duration::format(Duration::from_millis(op.interval_ms));
         if op.name != "monitor" && op.params.contains_key(CHECK_LEVEL_VARIABLE) {
-            losses
-                .add_harmless(el, format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name));
+            losses.add_harmless(
+                element,
+                format!("only monitors have a depth: not `{CHECK_LEVEL_VARIABLE}` of `{}`", op.name),
+            );
         }
-        let Some(selected) = op.op_name().and_then(|name| regular.get(&name)) else {
-            if op.for_stopped {
+        let Some(selected) = op.op_name().and_then(|name| by_name.get(&name)) else {
+            if op.is_for_stopped_role {
                 let message = format!("copies that are to be stopped are not watched: no monitor every {interval}");
-                losses.add_harmless(el, message);
+                losses.add_harmless(element, message);
             }
             continue;
         };
         if std::ptr::eq(*selected, op) {
             continue;
         }
-        // The `on-fail` of this operation is lost, which matters if it differs from that of the selected one.
+        // The manifest cannot keep this operation's `on-fail`. That can change a plan if the imported operation of the
+        // same name has a different `on-fail`.
         let changes_plan = selected.on_fail != op.on_fail;
         if deep.is_some_and(|deep| std::ptr::eq(deep, op)) {
             if changes_plan {
                 let message = format!("the deep monitor of every {interval} has the `on-fail` of the other monitor");
-                losses.add_significant(el, message);
+                losses.add_plan_changing(element, message);
             }
             continue;
         }
@@ -285,9 +300,9 @@ pub(crate) fn report_dropped_operations(el: XmlElement<'_>, ops: &[CibOperation]
             format!("one {} of each role is kept, the first: not that of every {interval}", op.name)
         };
         if changes_plan {
-            losses.add_significant(el, message);
+            losses.add_plan_changing(element, message);
         } else {
-            losses.add_harmless(el, message);
+            losses.add_harmless(element, message);
         }
     }
 }

@@ -1,4 +1,5 @@
-//! Blocks of settings: which value of an option counts.
+//! Resolves the options that a CIB sets in blocks of `nvpair` elements. If several blocks set an option, one value
+//! wins.
 //!
 //! Input: an element with blocks (`meta_attributes`, `instance_attributes`, `utilization`, `cluster_property_set`), and
 //! the facts for their rules. Output: one value per name. As in Pacemaker Explained, "Option Precedence": blocks whose
@@ -14,17 +15,17 @@ use hafen_model::Score;
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
 
-/// Values by name.
+/// The settings from `nvpair` elements: each value by its name.
 pub(crate) type NvPairs<'a> = BTreeMap<&'a str, &'a str>;
 
 pub(crate) fn to_owned_map(values: &NvPairs<'_>) -> BTreeMap<String, String> {
     values.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
 }
 
-/// The set of properties that takes precedence over all others.
-const BOOTSTRAP_SET_ID: &str = "cib-bootstrap-options";
+/// The id of the `cluster_property_set` that takes precedence over all other property sets.
+const BOOTSTRAP_OPTIONS_ID: &str = "cib-bootstrap-options";
 
-/// Finds elements by their id, for `id-ref`. The index is built when the first reference is met.
+/// Finds elements by their id, for `id-ref`. The index is built lazily, at the first `id-ref`.
 pub(crate) struct IdResolver<'a> {
     root: XmlElement<'a>,
     by_id: OnceCell<BTreeMap<&'a str, XmlElement<'a>>>,
@@ -36,14 +37,14 @@ impl<'a> IdResolver<'a> {
     }
 
     /// The element itself, or the one that its `id-ref` names.
-    pub fn resolve(&self, el: XmlElement<'a>) -> Option<XmlElement<'a>> {
-        let Some(id) = el.attr("id-ref") else { return Some(el) };
+    pub fn resolve(&self, element: XmlElement<'a>) -> Option<XmlElement<'a>> {
+        let Some(id) = element.attr("id-ref") else { return Some(element) };
         let by_id = self.by_id.get_or_init(|| index_by_id(self.root));
         // A reference to another reference is invalid.
         by_id.get(id).copied().filter(|target| target.attr("id-ref").is_none())
     }
 
-    /// The values of all blocks of one kind within an element.
+    /// Merges the `nvpair`s of all children of `parent` that have the tag `block_tag`, such as `meta_attributes`.
     pub fn block_values(
         &self,
         parent: XmlElement<'a>,
@@ -59,7 +60,7 @@ impl<'a> IdResolver<'a> {
             return values;
         }
         let mut blocks: Vec<XmlElement<'a>> = std::iter::once(first).chain(blocks).collect();
-        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_SET_ID, std::cmp::Reverse(score_or_zero(*block))));
+        blocks.sort_by_key(|block| (block.id() != BOOTSTRAP_OPTIONS_ID, std::cmp::Reverse(score_or_zero(*block))));
         for block in blocks {
             self.add_block(block, rule_input, &mut values);
         }
@@ -71,8 +72,9 @@ impl<'a> IdResolver<'a> {
             return;
         }
         // Very old CIBs have an additional `attributes` element around the pairs.
-        let nested = block.children_named("attributes").flat_map(|attributes| attributes.children_named("nvpair"));
-        for pair in block.children_named("nvpair").chain(nested).filter_map(|pair| self.resolve(pair)) {
+        let nested_pairs =
+            block.children_named("attributes").flat_map(|attributes| attributes.children_named("nvpair"));
+        for pair in block.children_named("nvpair").chain(nested_pairs).filter_map(|pair| self.resolve(pair)) {
             // `#default` means that the option is not set.
             let value = pair.attr("value").filter(|value| !value.eq_ignore_ascii_case("#default"));
             if let (Some(name), Some(value)) = (pair.attr("name"), value) {
@@ -86,25 +88,25 @@ impl<'a> IdResolver<'a> {
 fn index_by_id(root: XmlElement<'_>) -> BTreeMap<&str, XmlElement<'_>> {
     let mut by_id = BTreeMap::new();
     let mut stack = vec![root];
-    while let Some(el) = stack.pop() {
-        if let Some(id) = el.attr("id") {
-            by_id.entry(id).or_insert(el);
+    while let Some(element) = stack.pop() {
+        if let Some(id) = element.attr("id") {
+            by_id.entry(id).or_insert(element);
         }
-        stack.extend(el.children());
+        stack.extend(element.children());
     }
     by_id
 }
 
 /// The attribute `score` of an element, or zero if it is missing or invalid.
-pub(crate) fn score_or_zero(el: XmlElement<'_>) -> Score {
-    el.attr("score").and_then(parse_score).unwrap_or(Score::ZERO)
+pub(crate) fn score_or_zero(element: XmlElement<'_>) -> Score {
+    element.attr("score").and_then(parse_score).unwrap_or(Score::ZERO)
 }
 
-/// Options that can be looked up by their new name or their old one.
+/// CIB options. Each getter takes a list of alternative names, because Pacemaker has renamed some options.
 pub(crate) struct CibOptions<'a>(pub NvPairs<'a>);
 
 impl<'a> CibOptions<'a> {
-    /// The first of these names that is set.
+    /// The value of the first option in `names` that is set.
     pub fn get(&self, names: &[&str]) -> Option<&'a str> {
         names.iter().find_map(|name| self.0.get(name).copied())
     }
@@ -117,7 +119,7 @@ impl<'a> CibOptions<'a> {
         self.get(names).and_then(parse_score)
     }
 
-    /// An option that counts something. It may be `INFINITY`, and a negative value counts as zero.
+    /// Reads an option as a count, such as `clone-max`. The value may be `INFINITY`, and a negative value becomes zero.
     pub fn count(&self, names: &[&str]) -> Option<u32> {
         self.score(names).map(|score| score.value().max(0) as u32)
     }

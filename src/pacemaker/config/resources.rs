@@ -1,7 +1,7 @@
 //! The `resources` of a CIB: primitives, groups, clones and templates.
 //!
-//! Input: the section with its defaults. Output: a [`CibServices`]: the definitions, and what the other files need to
-//! know, such as operations and members.
+//! Input: the `resources` section, `rsc_defaults` and `op_defaults`. Output: a [`CibServices`]. It has the resource
+//! definitions for the spec, and details that constraints and histories need, such as operations and group members.
 //!
 //! Semantics as in Pacemaker Explained. A setting is looked up in this order: the primitive, its template, the group or
 //! clone around it, `rsc_defaults`, the clone around its group.
@@ -10,10 +10,10 @@
 
 use super::bundles::BundleLayout;
 use super::operations::{
-    CibOperation, check_depth_in, monitor_depths, read_ops, report_dropped_operations, to_spec_operations,
+    CibOperation, monitor_depths, parse_check_level, read_operations, report_dropped_operations, to_spec_operations,
 };
 use super::options::{CibOptions, IdResolver, NvPairs, to_owned_map};
-use super::rules::{CibRuleInput, RscFacts, is_true};
+use super::rules::{CibRuleInput, ResourceAgentFacts, is_true};
 use crate::loss::LossCollector;
 use crate::values::parse_bool;
 use crate::xml::XmlElement;
@@ -28,29 +28,30 @@ use std::time::Duration;
 /// The default of `migration-threshold`: the highest number of failures that can be counted.
 pub(crate) const INFINITE_FAILURES: u32 = 1_000_000;
 
-/// The meta-attribute that says which node's attributes hold the promotion scores of a resource in a container.
-const ATTRIBUTE_TARGET_META: &str = "container-attribute-target";
+/// The meta-attribute that says where a resource in a container stores its promotion score: in the attributes of the
+/// host, or of the bundle node.
+const CONTAINER_ATTRIBUTE_TARGET_KEY: &str = "container-attribute-target";
 
-/// The cluster-wide settings that definitions depend on.
+/// The cluster-wide options that affect how resources are imported.
 #[derive(Clone, Copy)]
 pub(crate) struct CibClusterSettings {
     pub fencing_enabled: bool,
     pub quorum_loss: QuorumLoss,
-    /// Resources run without the quorum too (`no-quorum-policy=ignore`).
+    /// Whether resources keep running without quorum (`no-quorum-policy=ignore`).
     pub ignores_quorum: bool,
-    /// The placement strategy takes utilization into account.
+    /// Whether the placement strategy takes utilization into account.
     pub uses_utilization: bool,
-    /// A fence device provides unfencing.
+    /// Whether some fence device has `provides=unfencing`.
     pub has_unfencing: bool,
     pub now: Option<i64>,
 }
 
 pub(crate) struct CibPrimitive<'a> {
-    pub el: XmlElement<'a>,
+    pub element: XmlElement<'a>,
     pub class: &'a str,
     pub provider: Option<&'a str>,
     pub agent_type: &'a str,
-    pub ops: Vec<CibOperation>,
+    pub operations: Vec<CibOperation>,
     pub params: NvPairs<'a>,
     pub meta: NvPairs<'a>,
     pub clone_id: Option<&'a str>,
@@ -63,7 +64,7 @@ impl CibPrimitive<'_> {
 
     /// Whether the import generated this primitive for a bundle.
     pub fn is_bundle_part(&self) -> bool {
-        self.el.tag() == "bundle"
+        self.element.tag() == "bundle"
     }
 }
 
@@ -76,21 +77,21 @@ pub(crate) struct CibServices<'a> {
     pub clones: BTreeMap<ResourceId, CloneSpec>,
     pub bundles: BTreeMap<ResourceId, Bundle>,
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
-    /// Top-level names in order, for settings that concern all resources.
-    pub top_level: Vec<&'a str>,
-    /// The names of elements that were left out.
-    pub dropped: Vec<&'a str>,
-    /// Nodes that are reached through a connection resource.
-    pub remotes: Vec<RemoteConnection<'a>>,
-    /// Names of the nodes inside the containers of bundles.
-    pub container_nodes: Vec<&'a str>,
+    /// The ids of the direct children of `resources`, in document order. Used for settings that apply to all resources.
+    pub top_level_ids: Vec<&'a str>,
+    /// The ids of the children of `resources` that could not be imported.
+    pub dropped_ids: Vec<&'a str>,
+    /// Pacemaker's remote nodes and guest nodes. The cluster reaches each through a connection resource.
+    pub remote_connections: Vec<RemoteConnection<'a>>,
+    /// The names of Pacemaker's bundle nodes, which represent the inside of the containers.
+    pub bundle_node_names: Vec<&'a str>,
 }
 
-/// A node that exists only as long as its connection runs.
+/// A Pacemaker remote node or guest node. It is online only while its `ocf:pacemaker:remote` connection resource runs.
 pub(crate) struct RemoteConnection<'a> {
     /// The name of both the node and its connection.
     pub name: &'a str,
-    /// For a guest: the resource that it runs inside.
+    /// The resource, such as a virtual machine, that a guest node runs in. `None` for a remote node.
     pub container: Option<&'a str>,
 }
 
@@ -100,7 +101,7 @@ impl<'a> CibServices<'a> {
         self.resources.contains_key(name) || self.groups.contains_key(name) || self.clones.contains_key(name)
     }
 
-    /// The primitives behind a name, in order.
+    /// The ids of the primitives in the named group or clone, in order. For a primitive, just its own id.
     pub fn primitives_of(&self, name: &str) -> Vec<&'a str> {
         let name = self.clones.get(name).map_or(name, |clone| clone.resource.as_str());
         match self.groups.get(name) {
@@ -115,24 +116,27 @@ impl<'a> CibServices<'a> {
     }
 }
 
-/// The settings of the elements around a primitive: of the nearest one, and of the one around that.
+/// The settings that a primitive inherits from its enclosing group, clone or bundle. `meta` is from the direct parent.
+/// `outer_meta` is from the clone around a parent group.
 #[derive(Clone, Copy)]
 struct ParentSettings<'p, 'a> {
     meta: &'p NvPairs<'a>,
     outer_meta: Option<&'p NvPairs<'a>>,
-    /// The parameters that these elements give to the resources inside them.
+    /// The `instance_attributes` that the primitive inherits from its enclosing group and clone.
     params: &'p NvPairs<'a>,
 }
 
 impl<'a> ParentSettings<'_, 'a> {
-    /// Completes the meta-attributes of a member from these elements and from `rsc_defaults`.
-    fn pass_meta_to(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
-        inherit(meta, self.meta);
-        inherit(meta, defaults);
+    /// Fills in the meta-attributes that a primitive does not set, from its enclosing group or clone and from
+    /// `rsc_defaults`.
+    fn fill_in_meta(&self, meta: &mut NvPairs<'a>, defaults: &NvPairs<'a>) {
+        inherit_settings(meta, self.meta);
+        inherit_settings(meta, defaults);
         if let Some(outer_meta) = self.outer_meta {
-            inherit(meta, outer_meta);
+            inherit_settings(meta, outer_meta);
         }
-        // The members are placed as one, so they all have the priority of the outermost element.
+        // The members of a group or clone are placed together, so they all get the priority of the outermost group or
+        // clone.
         match self.outer_meta.unwrap_or(self.meta).get("priority").or(defaults.get("priority")) {
             Some(priority) => meta.insert("priority", priority),
             None => meta.remove("priority"),
@@ -141,7 +145,7 @@ impl<'a> ParentSettings<'_, 'a> {
 }
 
 pub(crate) struct ResourceReader<'r, 'a> {
-    pub ids: &'r IdResolver<'a>,
+    pub id_resolver: &'r IdResolver<'a>,
     pub settings: CibClusterSettings,
     pub bundles: &'a [BundleLayout],
     pub templates: BTreeMap<&'a str, XmlElement<'a>>,
@@ -155,21 +159,21 @@ pub(crate) struct ResourceReader<'r, 'a> {
 impl<'a> ResourceReader<'_, 'a> {
     pub fn read(mut self, resources: XmlElement<'a>) -> CibServices<'a> {
         self.templates = resources.children_named("template").map(|template| (template.id(), template)).collect();
-        for el in resources.children() {
-            let is_imported = match el.tag() {
-                "primitive" => self.read_primitive(el, None, None),
-                "group" => self.read_group(el, None, None),
-                "clone" | "master" => self.read_clone(el),
-                "bundle" => self.read_bundle(el),
+        for element in resources.children() {
+            let is_imported = match element.tag() {
+                "primitive" => self.read_primitive(element, None, None),
+                "group" => self.read_group(element, None, None),
+                "clone" | "master" => self.read_clone(element),
+                "bundle" => self.read_bundle(element),
                 "template" => continue,
                 tag => {
-                    self.losses.add_significant(el, format!("a {tag} has no counterpart yet"));
-                    self.services.dropped.push(el.id());
+                    self.losses.add_plan_changing(element, format!("a {tag} has no counterpart yet"));
+                    self.services.dropped_ids.push(element.id());
                     false
                 }
             };
             if is_imported {
-                self.services.top_level.push(el.id());
+                self.services.top_level_ids.push(element.id());
             }
         }
         self.collect_connections();
@@ -177,8 +181,8 @@ impl<'a> ResourceReader<'_, 'a> {
         self.services
     }
 
-    /// Renumbers the ranks without gaps, in the order in which the services would be written as documents. The parts of
-    /// a bundle get the rank of the bundle.
+    /// Renumbers the ranks (the positions of the services in the configuration) from 0 without gaps, as loading the
+    /// generated manifests would. The resources generated for a bundle get the rank of the bundle.
     fn renumber_ranks(&mut self) {
         let CibServices { resources, groups, clones, bundles, .. } = &mut self.services;
         let bundle_parts: BTreeSet<ResourceId> =
@@ -212,33 +216,33 @@ impl<'a> ResourceReader<'_, 'a> {
         }
     }
 
-    /// Collects the connections to remote nodes. A remote node has a primitive as its connection. A guest gets one
-    /// here, which starts and stops with its container.
+    /// Collects the remote nodes and guest nodes. A remote node has an explicit connection primitive. For a guest node,
+    /// this function generates the connection resource, which starts and stops with the guest node's container.
     fn collect_connections(&mut self) {
-        let mut guests = Vec::new();
+        let mut guest_nodes = Vec::new();
         for (id, primitive) in &self.services.primitives {
-            if is_connection(primitive) && !primitive.is_bundle_part() {
-                self.services.remotes.push(RemoteConnection { name: id, container: None });
+            if is_remote_connection(primitive) && !primitive.is_bundle_part() {
+                self.services.remote_connections.push(RemoteConnection { name: id, container: None });
             }
             if let Some(name) = primitive.meta.get("remote-node") {
-                guests.push((*name, *id));
+                guest_nodes.push((*name, *id));
             }
         }
-        for (name, container) in guests {
+        for (name, container) in guest_nodes {
             let Some(primitive) = self.services.primitives.get(container) else { continue };
             let Some(container_resource) = self.services.resources.get(container) else { continue };
             let connection = CibPrimitive {
-                el: primitive.el,
+                element: primitive.element,
                 class: "ocf",
                 provider: Some("pacemaker"),
                 agent_type: "remote",
-                ops: Vec::new(),
+                operations: Vec::new(),
                 params: NvPairs::new(),
                 meta: NvPairs::new(),
                 clone_id: None,
             };
             let resource = Resource {
-                agent: connection_agent(),
+                agent: remote_connection_agent(),
                 params: BTreeMap::new(),
                 operations: to_spec_operations(&[], self.settings.fencing_enabled),
                 secrets: BTreeMap::new(),
@@ -250,11 +254,11 @@ impl<'a> ResourceReader<'_, 'a> {
             };
             self.services.primitives.insert(name, connection);
             self.services.resources.insert(name.into(), resource);
-            self.services.remotes.push(RemoteConnection { name, container: Some(container) });
+            self.services.remote_connections.push(RemoteConnection { name, container: Some(container) });
         }
     }
 
-    fn rule_input<'x>(&self, rsc: Option<RscFacts<'x>>) -> CibRuleInput<'x> {
+    fn rule_input<'x>(&self, rsc: Option<ResourceAgentFacts<'x>>) -> CibRuleInput<'x> {
         CibRuleInput { now: self.settings.now, rsc, ..CibRuleInput::default() }
     }
 
@@ -263,35 +267,38 @@ impl<'a> ResourceReader<'_, 'a> {
         self.last_rank
     }
 
-    fn default_meta(&self, rsc: Option<RscFacts<'_>>) -> NvPairs<'a> {
+    fn default_meta(&self, rsc: Option<ResourceAgentFacts<'_>>) -> NvPairs<'a> {
         let rule_input = self.rule_input(rsc);
-        self.rsc_defaults.map(|el| self.ids.block_values(el, "meta_attributes", &rule_input)).unwrap_or_default()
+        self.rsc_defaults
+            .map(|element| self.id_resolver.block_values(element, "meta_attributes", &rule_input))
+            .unwrap_or_default()
     }
 
     /// The meta-attributes of a clone or a bundle, completed from `rsc_defaults`.
     fn with_default_meta(&self, explicit_meta: &NvPairs<'a>) -> NvPairs<'a> {
         let mut meta = explicit_meta.clone();
-        inherit(&mut meta, &self.default_meta(None));
+        inherit_settings(&mut meta, &self.default_meta(None));
         meta
     }
 
     /// Reads a clone and its content. Returns whether it was imported.
-    fn read_clone(&mut self, el: XmlElement<'a>) -> bool {
+    fn read_clone(&mut self, element: XmlElement<'a>) -> bool {
         let rank = self.next_rank();
-        let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
+        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
         let meta = CibOptions(self.with_default_meta(&explicit_meta));
-        let params = self.ids.block_values(el, "instance_attributes", &self.rule_input(None));
+        let params = self.id_resolver.block_values(element, "instance_attributes", &self.rule_input(None));
         let per_node = meta.count(&["clone-node-max"]).unwrap_or(1);
-        let is_promotable = el.tag() == "master" || meta.bool_or(&["promotable"], false);
+        let is_promotable = element.tag() == "master" || meta.bool_or(&["promotable"], false);
         let promotable = Promotable {
             max: meta.count(&["promoted-max", "master-max"]).unwrap_or(1),
             per_node: meta.count(&["promoted-node-max", "master-node-max"]).unwrap_or(1),
         };
         let is_unique = meta.bool_or(&["globally-unique"], per_node > 1);
         let max = meta.count(&["clone-max"]);
-        // A node runs at most one copy of an anonymous clone, so there even INFINITY copies are not too many.
+        // Only a globally unique clone can exceed the limit. An anonymous clone has at most one replica per node, even
+        // with `clone-max=INFINITY`.
         if is_unique && max > Some(MAX_CLONE_INSTANCES) {
-            self.losses.add_significant(el, format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"));
+            self.losses.add_plan_changing(element, format!("of its copies {MAX_CLONE_INSTANCES} are planned at most"));
         }
         let clone = CloneSpec {
             resource: ResourceId::default(),
@@ -305,55 +312,62 @@ impl<'a> ResourceReader<'_, 'a> {
             rank,
             min_running: meta.count(&["clone-min"]).filter(|min| *min > 0),
         };
-        let child = el.children().find(|child| matches!(child.tag(), "primitive" | "group"));
+        let child = element.children().find(|child| matches!(child.tag(), "primitive" | "group"));
         let Some(child) = child else {
-            self.losses.add_harmless(el, "nothing is in it");
+            self.losses.add_harmless(element, "nothing is in it");
             return false;
         };
         let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &params };
         let is_imported = match child.tag() {
-            "group" => self.read_group(child, Some(el.id()), Some(parent)),
-            _ => self.read_primitive(child, Some(el.id()), Some(parent)),
+            "group" => self.read_group(child, Some(element.id()), Some(parent)),
+            _ => self.read_primitive(child, Some(element.id()), Some(parent)),
         };
         if is_imported {
-            let members: Vec<&CibPrimitive<'a>> =
-                self.services.primitives.values().filter(|primitive| primitive.clone_id == Some(el.id())).collect();
-            // Only OCF agents can tell their copies apart.
+            let members: Vec<&CibPrimitive<'a>> = self
+                .services
+                .primitives
+                .values()
+                .filter(|primitive| primitive.clone_id == Some(element.id()))
+                .collect();
+            // Only OCF and fence agents can distinguish replicas on one node, so a clone with other agents is never
+            // globally unique.
             let is_unique =
                 clone.globally_unique && members.iter().all(|primitive| matches!(primitive.class, "ocf" | "stonith"));
             let clone = CloneSpec { resource: child.id().into(), globally_unique: is_unique, ..clone };
-            self.services.clones.insert(el.id().into(), clone);
+            self.services.clones.insert(element.id().into(), clone);
         }
         is_imported
     }
 
     /// Reads a bundle, and adds the resources that it consists of. Returns whether it was imported.
-    fn read_bundle(&mut self, el: XmlElement<'a>) -> bool {
-        let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == el.id()) else {
-            self.losses.add_significant(el, "it has no container that is known");
-            self.services.dropped.push(el.id());
+    fn read_bundle(&mut self, element: XmlElement<'a>) -> bool {
+        let Some(layout) = self.bundles.iter().find(|layout| layout.id.as_str() == element.id()) else {
+            self.losses.add_plan_changing(element, "it has no container that is known");
+            self.services.dropped_ids.push(element.id());
             return false;
         };
         let rank = self.next_rank();
-        let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
+        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
         let mut meta = self.with_default_meta(&explicit_meta);
-        // The copies of a clone stick to their nodes by default; containers do not.
+        // Clones have a default stickiness of 1, but the containers of a bundle have 0.
         meta.entry("resource-stickiness").or_insert("0");
         let role = target_role(&meta);
-        let container = bundle_part_primitive(el, layout, BundlePart::Container, &meta);
+        let container = bundle_part_primitive(element, layout, BundlePart::Container, &meta);
         let container_resource = self.build_resource(&container, role, BTreeMap::new(), rank);
-        let mut attribute_target = meta.get(ATTRIBUTE_TARGET_META).copied();
-        if let Some(child) = el.child("primitive") {
+        let mut attribute_target = meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied();
+        if let Some(child) = element.child("primitive") {
             let parent = ParentSettings { meta: &explicit_meta, outer_meta: None, params: &NvPairs::new() };
             if !layout.bundle.is_reachable() {
-                self.losses
-                    .add_significant(child, "nothing reaches the inside of its container: no address, no control port");
+                self.losses.add_plan_changing(
+                    child,
+                    "nothing reaches the inside of its container: no address, no control port",
+                );
             } else if self.read_primitive(child, Some(layout.id.as_str()), Some(parent)) {
                 attribute_target = self
                     .services
                     .primitives
                     .get(child.id())
-                    .and_then(|primitive| primitive.meta.get(ATTRIBUTE_TARGET_META).copied())
+                    .and_then(|primitive| primitive.meta.get(CONTAINER_ATTRIBUTE_TARGET_KEY).copied())
                     .or(attribute_target);
             }
         }
@@ -363,14 +377,14 @@ impl<'a> ResourceReader<'_, 'a> {
             rank,
             ..layout.bundle.clone()
         };
-        let expanded = bundle.expand(&layout.id, &container_resource);
-        self.services.container_nodes.extend(layout.replicas.iter().map(|replica| replica.inner_node.as_str()));
+        let expanded_bundle = bundle.expand(&layout.id, &container_resource);
+        self.services.bundle_node_names.extend(layout.replicas.iter().map(|replica| replica.bundle_node_name.as_str()));
         for (part, id) in layout.parts.iter().filter(|(part, _)| *part != BundlePart::Inner) {
-            self.services.primitives.insert(id.as_str(), bundle_part_primitive(el, layout, *part, &meta));
+            self.services.primitives.insert(id.as_str(), bundle_part_primitive(element, layout, *part, &meta));
         }
-        self.services.resources.extend(expanded.parts);
-        self.services.groups.extend([expanded.group]);
-        self.services.clones.insert(layout.id.clone(), expanded.clone);
+        self.services.resources.extend(expanded_bundle.parts);
+        self.services.groups.extend([expanded_bundle.group]);
+        self.services.clones.insert(layout.id.clone(), expanded_bundle.clone);
         self.services.bundles.insert(layout.id.clone(), bundle);
         true
     }
@@ -378,48 +392,49 @@ impl<'a> ResourceReader<'_, 'a> {
     /// Reads a group and its members. Returns whether it was imported.
     fn read_group(
         &mut self,
-        el: XmlElement<'a>,
+        element: XmlElement<'a>,
         clone_id: Option<&'a str>,
         clone: Option<ParentSettings<'_, 'a>>,
     ) -> bool {
         let rank = self.next_rank();
-        let explicit_meta = self.ids.block_values(el, "meta_attributes", &self.rule_input(None));
+        let explicit_meta = self.id_resolver.block_values(element, "meta_attributes", &self.rule_input(None));
         for name in ["ordered", "collocated"] {
             if explicit_meta.get(name).and_then(|value| parse_bool(value)) == Some(false) {
-                self.losses.add_significant(el, format!("`{name}=false` of a group has no counterpart"));
+                self.losses.add_plan_changing(element, format!("`{name}=false` of a group has no counterpart"));
             }
         }
-        let mut params = self.ids.block_values(el, "instance_attributes", &self.rule_input(None));
+        let mut params = self.id_resolver.block_values(element, "instance_attributes", &self.rule_input(None));
         if let Some(clone) = clone {
-            inherit(&mut params, clone.params);
+            inherit_settings(&mut params, clone.params);
         }
         let parent =
             ParentSettings { meta: &explicit_meta, outer_meta: clone.map(|clone| clone.meta), params: &params };
         let mut members = Vec::new();
-        for child in el.children_named("primitive") {
+        for child in element.children_named("primitive") {
             if self.read_primitive(child, clone_id, Some(parent)) {
                 members.push(child.id().into());
             }
         }
         if members.is_empty() {
-            self.losses.add_harmless(el, "nothing is in it");
+            self.losses.add_harmless(element, "nothing is in it");
             return false;
         }
-        self.services.groups.insert(el.id().into(), Group { members, rank });
+        self.services.groups.insert(element.id().into(), Group { members, rank });
         true
     }
 
-    /// The values of one kind of block in a primitive, completed from its template.
+    /// The settings in a primitive's `block_tag` blocks, such as `meta_attributes`. Missing settings are taken from its
+    /// template.
     fn values_with_template(
         &self,
-        el: XmlElement<'a>,
+        element: XmlElement<'a>,
         template: Option<XmlElement<'a>>,
         block_tag: &'static str,
         rule_input: &CibRuleInput<'_>,
     ) -> NvPairs<'a> {
-        let mut values = self.ids.block_values(el, block_tag, rule_input);
+        let mut values = self.id_resolver.block_values(element, block_tag, rule_input);
         if let Some(template) = template {
-            inherit(&mut values, &self.ids.block_values(template, block_tag, rule_input));
+            inherit_settings(&mut values, &self.id_resolver.block_values(template, block_tag, rule_input));
         }
         values
     }
@@ -427,45 +442,52 @@ impl<'a> ResourceReader<'_, 'a> {
     /// Reads a primitive. Returns whether it was imported.
     fn read_primitive(
         &mut self,
-        el: XmlElement<'a>,
+        element: XmlElement<'a>,
         clone_id: Option<&'a str>,
         parent: Option<ParentSettings<'_, 'a>>,
     ) -> bool {
         let rank = self.next_rank();
-        let template = el.attr("template").and_then(|name| self.templates.get(name).copied());
-        let class = attr_with_template(el, template, "class");
-        let agent_type = attr_with_template(el, template, "type");
+        let template = element.attr("template").and_then(|name| self.templates.get(name).copied());
+        let class = attr_with_template(element, template, "class");
+        let agent_type = attr_with_template(element, template, "type");
         let (Some(class), Some(agent_type)) = (class, agent_type) else {
-            self.losses.add_significant(el, "it has no class and type");
+            self.losses.add_plan_changing(element, "it has no class and type");
             return false;
         };
-        let provider = attr_with_template(el, template, "provider").or((class == "ocf").then_some("heartbeat"));
-        let facts = RscFacts { class, provider, agent_type };
+        let provider = attr_with_template(element, template, "provider").or((class == "ocf").then_some("heartbeat"));
+        let facts = ResourceAgentFacts { class, provider, agent_type };
         let rule_input = self.rule_input(Some(facts));
-        let mut params = self.values_with_template(el, template, "instance_attributes", &rule_input);
-        let mut meta = self.values_with_template(el, template, "meta_attributes", &rule_input);
-        let utilization = self.values_with_template(el, template, "utilization", &rule_input);
+        let mut params = self.values_with_template(element, template, "instance_attributes", &rule_input);
+        let mut meta = self.values_with_template(element, template, "meta_attributes", &rule_input);
+        let utilization = self.values_with_template(element, template, "utilization", &rule_input);
         let defaults = self.default_meta(Some(facts));
         if let Some(parent) = parent {
-            inherit(&mut params, parent.params);
-            parent.pass_meta_to(&mut meta, &defaults);
+            inherit_settings(&mut params, parent.params);
+            parent.fill_in_meta(&mut meta, &defaults);
         } else {
-            inherit(&mut meta, &defaults);
+            inherit_settings(&mut meta, &defaults);
         }
         let role = target_role(&meta);
-        let ops =
-            read_ops(self.ids, el, template, self.op_defaults, &rule_input, self.settings.fencing_enabled, &params);
-        report_dropped_operations(el, &ops, self.losses);
-        let depths = monitor_depths(&ops);
+        let operations = read_operations(
+            self.id_resolver,
+            element,
+            template,
+            self.op_defaults,
+            &rule_input,
+            self.settings.fencing_enabled,
+            &params,
+        );
+        report_dropped_operations(element, &operations, self.losses);
+        let depths = monitor_depths(&operations);
         if depths != MonitorDepths::default() {
-            self.services.depths.insert(el.id().into(), depths);
+            self.services.depths.insert(element.id().into(), depths);
         }
-        let primitive = CibPrimitive { el, class, provider, agent_type, ops, params, meta, clone_id };
+        let primitive = CibPrimitive { element, class, provider, agent_type, operations, params, meta, clone_id };
         let utilization =
             if self.settings.uses_utilization { parse_utilization(&utilization) } else { BTreeMap::new() };
         let resource = self.build_resource(&primitive, role, utilization, rank);
-        self.services.resources.insert(el.id().into(), resource);
-        self.services.primitives.insert(el.id(), primitive);
+        self.services.resources.insert(element.id().into(), resource);
+        self.services.primitives.insert(element.id(), primitive);
         true
     }
 
@@ -479,15 +501,15 @@ impl<'a> ResourceReader<'_, 'a> {
         let options = CibOptions(primitive.meta.clone());
         let default_stickiness = i32::from(primitive.clone_id.is_some());
         let mut params = to_owned_map(&primitive.params);
-        if check_depth_in(&primitive.params).is_some() {
-            // The check level is a setting of the monitors in hafen, not a parameter.
+        if parse_check_level(&primitive.params).is_some() {
+            // `OCF_CHECK_LEVEL` is a setting of the monitors in hafen, not a parameter.
             params.remove(CHECK_LEVEL_VARIABLE);
         }
         Resource {
             agent: agent_ref(primitive.class, primitive.provider, primitive.agent_type),
             params,
             secrets: BTreeMap::new(),
-            operations: to_spec_operations(&primitive.ops, self.settings.fencing_enabled),
+            operations: to_spec_operations(&primitive.operations, self.settings.fencing_enabled),
             failure: FailurePolicy {
                 threshold: options.count(&["migration-threshold"]).unwrap_or(INFINITE_FAILURES),
                 timeout: options.duration_ms(&["failure-timeout"]).map_or(Duration::ZERO, Duration::from_millis),
@@ -499,7 +521,7 @@ impl<'a> ResourceReader<'_, 'a> {
             maintenance: options.bool_or(&["maintenance"], false),
             requires: self.requires(primitive, options.get(&["requires"])),
             quorum_loss: self.settings.quorum_loss,
-            migratable: options.bool_or(&["allow-migrate"], is_connection(primitive)),
+            migratable: options.bool_or(&["allow-migrate"], is_remote_connection(primitive)),
             multiple_active: match options.get(&["multiple-active"]) {
                 Some("stop_only") => MultipleActive::StopOnly,
                 Some("block") => MultipleActive::Block,
@@ -531,19 +553,19 @@ impl<'a> ResourceReader<'_, 'a> {
 }
 
 /// An attribute of a primitive, or else of its template.
-fn attr_with_template<'a>(el: XmlElement<'a>, template: Option<XmlElement<'a>>, name: &str) -> Option<&'a str> {
-    el.attr(name).or_else(|| template?.attr(name))
+fn attr_with_template<'a>(element: XmlElement<'a>, template: Option<XmlElement<'a>>, name: &str) -> Option<&'a str> {
+    element.attr(name).or_else(|| template?.attr(name))
 }
 
-/// The primitive that Pacemaker generates for a part of the bundle `el`.
+/// The primitive that Pacemaker generates for a part of the bundle `element`.
 fn bundle_part_primitive<'a>(
-    el: XmlElement<'a>,
+    element: XmlElement<'a>,
     layout: &'a BundleLayout,
     part: BundlePart,
     meta: &NvPairs<'a>,
 ) -> CibPrimitive<'a> {
     CibPrimitive {
-        el,
+        element,
         class: "ocf",
         provider: Some(if part == BundlePart::Connection { "pacemaker" } else { "heartbeat" }),
         agent_type: match part {
@@ -551,7 +573,7 @@ fn bundle_part_primitive<'a>(
             BundlePart::Container => "container",
             BundlePart::Connection | BundlePart::Inner => "remote",
         },
-        ops: Vec::new(),
+        operations: Vec::new(),
         params: NvPairs::new(),
         meta: meta.clone(),
         clone_id: Some(layout.id.as_str()),
@@ -559,16 +581,16 @@ fn bundle_part_primitive<'a>(
 }
 
 /// The agent of the connections to remote nodes.
-pub(crate) fn connection_agent() -> AgentRef {
+pub(crate) fn remote_connection_agent() -> AgentRef {
     AgentRef::Ocf { provider: "pacemaker".into(), name: "remote".into() }
 }
 
-fn is_connection(primitive: &CibPrimitive<'_>) -> bool {
+fn is_remote_connection(primitive: &CibPrimitive<'_>) -> bool {
     (primitive.class, primitive.provider, primitive.agent_type) == ("ocf", Some("pacemaker"), "remote")
 }
 
-/// An agent by class, provider and type. If hafen does not accept the name, the result is a foreign agent, which never
-/// runs.
+/// An agent by class, provider and type. If hafen does not accept the name, the result is an `AgentRef::Foreign`, which
+/// appears in plans but is never executed.
 pub(crate) fn agent_ref(class: &str, provider: Option<&str>, name: &str) -> AgentRef {
     let agent_name = match (class, provider) {
         ("ocf", provider) => format!("ocf:{}:{name}", provider.unwrap_or("heartbeat")),
@@ -591,14 +613,14 @@ fn sanitize_agent_name(text: &str) -> String {
     text.replace(|c: char| !c.is_ascii_alphanumeric() && !"_-/".contains(c), "_")
 }
 
-/// Adds the values of an enclosing element that `values` does not set.
-pub(crate) fn inherit<'a>(values: &mut NvPairs<'a>, outer: &NvPairs<'a>) {
+/// Copies each setting from `outer` into `values`, unless `values` already has it.
+pub(crate) fn inherit_settings<'a>(values: &mut NvPairs<'a>, outer: &NvPairs<'a>) {
     for (name, value) in outer {
         values.entry(name).or_insert(value);
     }
 }
 
-/// The entries whose value is a number.
+/// Parses `utilization` settings. Entries whose value is not an integer are skipped.
 fn parse_utilization(values: &NvPairs<'_>) -> BTreeMap<String, i64> {
     let mut utilization = BTreeMap::new();
     for (name, value) in values {

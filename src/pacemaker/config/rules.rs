@@ -3,7 +3,8 @@
 //! Input: a `rule` element and the facts that it may ask for ([`CibRuleInput`]). Output: true or false. See Pacemaker
 //! Explained, "Rules".
 //!
-//! Invariants: total; a condition about a missing fact (a node, a time) is false.
+//! Invariants: no input causes a panic or an error. A condition is false if the node or time that it tests is not
+//! given.
 //!
 //! Deliberately absent: scores. The caller knows what follows from a rule.
 
@@ -12,29 +13,29 @@ use crate::xml::XmlElement;
 use hafen_model::{CalendarRange, CompareAs, Field, LabelComparison, Operator, Rule, UnixTime};
 use std::collections::BTreeMap;
 
-/// The facts that a rule can ask for.
+/// The inputs for evaluating a Pacemaker rule: the node, the time, the resource and the operation.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct CibRuleInput<'a> {
     pub node: Option<&'a CibNodeFacts<'a>>,
-    /// Seconds since 1970.
+    /// The current time, in seconds since 1970.
     pub now: Option<i64>,
-    pub rsc: Option<RscFacts<'a>>,
-    pub op: Option<OpFacts<'a>>,
+    pub rsc: Option<ResourceAgentFacts<'a>>,
+    pub op: Option<OperationFacts<'a>>,
     /// Parameters and meta-attributes of the resource, for `value-source`.
     pub params: Option<&'a BTreeMap<&'a str, &'a str>>,
     pub meta: Option<&'a BTreeMap<&'a str, &'a str>>,
 }
 
-/// Facts about one node.
+/// The properties and attributes of a node that Pacemaker rules can test.
 #[derive(Default)]
 pub(crate) struct CibNodeFacts<'a> {
     pub name: &'a str,
     pub id: &'a str,
-    /// `cluster`, `remote` or `container`.
+    /// The value of the node attribute `#kind`: `cluster`, `remote` or `container`.
     pub kind: &'a str,
     pub cluster_name: &'a str,
     pub site: Option<&'a str>,
-    /// It is the designated controller.
+    /// Whether the node is Pacemaker's designated controller (DC).
     pub is_dc: bool,
     pub permanent_attrs: BTreeMap<&'a str, &'a str>,
     pub transient_attrs: BTreeMap<&'a str, &'a str>,
@@ -56,19 +57,19 @@ impl<'a> CibNodeFacts<'a> {
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct RscFacts<'a> {
+pub(crate) struct ResourceAgentFacts<'a> {
     pub class: &'a str,
     pub provider: Option<&'a str>,
     pub agent_type: &'a str,
 }
 
 #[derive(Clone, Copy)]
-pub(crate) struct OpFacts<'a> {
+pub(crate) struct OperationFacts<'a> {
     pub name: &'a str,
     pub interval_ms: u64,
 }
 
-/// Whether a rule holds. A rule without conditions does.
+/// Whether a rule holds. A rule without conditions always holds.
 pub(crate) fn rule_holds(rule: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
     let mut results = rule.children().filter_map(|child| evaluate_condition(child, input)).peekable();
     if results.peek().is_none() {
@@ -78,26 +79,26 @@ pub(crate) fn rule_holds(rule: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool
 }
 
 /// Whether a condition holds. Returns `None` if the element is not a condition.
-fn evaluate_condition(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> Option<bool> {
-    Some(match el.tag() {
-        "rule" => rule_holds(el, input),
-        "expression" => expression_holds(el, input),
-        "date_expression" => date_expression_holds(el, input.now),
-        "rsc_expression" => input.rsc.is_some_and(|rsc| rsc_expression_holds(el, rsc)),
-        "op_expression" => input.op.is_some_and(|op| op_expression_holds(el, op)),
+fn evaluate_condition(element: XmlElement<'_>, input: &CibRuleInput<'_>) -> Option<bool> {
+    Some(match element.tag() {
+        "rule" => rule_holds(element, input),
+        "expression" => expression_holds(element, input),
+        "date_expression" => date_expression_holds(element, input.now),
+        "rsc_expression" => input.rsc.is_some_and(|rsc| rsc_expression_holds(element, rsc)),
+        "op_expression" => input.op.is_some_and(|op| op_expression_holds(element, op)),
         _ => return None,
     })
 }
 
-fn rsc_expression_holds(el: XmlElement<'_>, rsc: RscFacts<'_>) -> bool {
-    el.attr("class").is_none_or(|class| class == rsc.class)
-        && el.attr("provider").is_none_or(|provider| Some(provider) == rsc.provider)
-        && el.attr("type").is_none_or(|agent_type| agent_type == rsc.agent_type)
+fn rsc_expression_holds(element: XmlElement<'_>, rsc: ResourceAgentFacts<'_>) -> bool {
+    element.attr("class").is_none_or(|class| class == rsc.class)
+        && element.attr("provider").is_none_or(|provider| Some(provider) == rsc.provider)
+        && element.attr("type").is_none_or(|agent_type| agent_type == rsc.agent_type)
 }
 
-fn op_expression_holds(el: XmlElement<'_>, op: OpFacts<'_>) -> bool {
-    el.attr("name").is_none_or(|name| name == op.name)
-        && el.attr("interval").is_none_or(|interval| parse_duration_ms(interval) == Some(op.interval_ms))
+fn op_expression_holds(element: XmlElement<'_>, op: OperationFacts<'_>) -> bool {
+    element.attr("name").is_none_or(|name| name == op.name)
+        && element.attr("interval").is_none_or(|interval| parse_duration_ms(interval) == Some(op.interval_ms))
 }
 
 /// Whether a rule joins its conditions with "or" instead of "and".
@@ -105,21 +106,21 @@ fn is_disjunction(rule: XmlElement<'_>) -> bool {
     rule.attr("boolean-op").is_some_and(|op| op.eq_ignore_ascii_case("or"))
 }
 
-fn expression_holds(el: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
+fn expression_holds(element: XmlElement<'_>, input: &CibRuleInput<'_>) -> bool {
     let Some(node) = input.node else { return false };
-    let reference = el.attr("value").unwrap_or("");
-    let reference = match el.attr("value-source") {
-        Some("param") => input.params.and_then(|values| values.get(reference).copied()),
-        Some("meta") => input.meta.and_then(|values| values.get(reference).copied()),
-        Some(_) | None => Some(reference),
+    let compared_value = element.attr("value").unwrap_or("");
+    let compared_value = match element.attr("value-source") {
+        Some("param") => input.params.and_then(|values| values.get(compared_value).copied()),
+        Some("meta") => input.meta.and_then(|values| values.get(compared_value).copied()),
+        Some(_) | None => Some(compared_value),
     };
-    let key = el.attr("attribute").unwrap_or("");
-    read_comparison(el, key, reference).is_some_and(|comparison| comparison.is_satisfied(node.attribute(key)))
+    let key = element.attr("attribute").unwrap_or("");
+    read_comparison(element, key, compared_value).is_some_and(|comparison| comparison.is_satisfied(node.attribute(key)))
 }
 
 /// Reads a comparison. Returns `None` if its operation is unknown.
-fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
-    let operator = match el.attr("operation").unwrap_or("") {
+fn read_comparison(element: XmlElement<'_>, key: &str, value: Option<&str>) -> Option<LabelComparison> {
+    let operator = match element.attr("operation").unwrap_or("") {
         "defined" => Operator::Exists,
         "not_defined" => Operator::DoesNotExist,
         "eq" => Operator::Equal,
@@ -130,7 +131,7 @@ fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option
         "gte" => Operator::GreaterOrEqual,
         _ => return None,
     };
-    let compare_as = match el.attr("type") {
+    let compare_as = match element.attr("type") {
         Some("version") => Some(CompareAs::Version),
         Some("string") => Some(CompareAs::Text),
         Some("integer") => Some(CompareAs::Integer),
@@ -141,34 +142,34 @@ fn read_comparison(el: XmlElement<'_>, key: &str, value: Option<&str>) -> Option
     Some(LabelComparison { key: key.to_owned(), operator, value: value.map(str::to_owned), compare_as })
 }
 
-fn date_expression_holds(el: XmlElement<'_>, now: Option<i64>) -> bool {
-    now.is_some_and(|now| read_date_rule(el).is_some_and(|rule| rule.is_satisfied(&|_| None, now)))
+fn date_expression_holds(element: XmlElement<'_>, now: Option<i64>) -> bool {
+    now.is_some_and(|now| read_date_rule(element).is_some_and(|rule| rule.is_satisfied(&|_| None, now)))
 }
 
 /// Converts a `date_expression` to a rule. Returns `None` if it is never true or cannot be read.
-fn read_date_rule(el: XmlElement<'_>) -> Option<Rule> {
-    // A date that cannot be read must not count as a range without an end.
-    let start = match el.attr("start") {
+fn read_date_rule(element: XmlElement<'_>) -> Option<Rule> {
+    // Return `None` for an invalid date. Treating it as missing would make the range open-ended.
+    let start = match element.attr("start") {
         Some(text) => Some(parse_timestamp(text)?),
         None => None,
     };
-    let end = match el.attr("end") {
+    let end = match element.attr("end") {
         Some(text) => Some(parse_timestamp(text)?),
-        None => start.zip(el.child("duration")).and_then(|(start, duration)| add_duration(start, duration)),
+        None => start.zip(element.child("duration")).and_then(|(start, duration)| add_duration(start, duration)),
     };
-    Some(match el.attr("operation").unwrap_or("in_range") {
+    Some(match element.attr("operation").unwrap_or("in_range") {
         "gt" => Rule::After(UnixTime(start?)),
         "lt" => Rule::Before(UnixTime(end?)),
-        "date_spec" => Rule::Calendar(read_date_spec(el.child("date_spec")?)?),
+        "date_spec" => Rule::Calendar(read_date_spec(element.child("date_spec")?)?),
         "in_range" if start.is_none() && end.is_none() => Rule::All(Vec::new()),
         "in_range" => Rule::Between(start.map(UnixTime), end.map(UnixTime)),
         _ => return None,
     })
 }
 
-fn read_date_spec(el: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRange>> {
+fn read_date_spec(element: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRange>> {
     let mut fields = BTreeMap::new();
-    for (name, range) in el.attrs() {
+    for (name, range) in element.attrs() {
         if let Some(field) = Field::ALL.into_iter().find(|field| field.as_str() == name) {
             fields.insert(field, range.parse().ok()?);
         }
@@ -176,30 +177,31 @@ fn read_date_spec(el: XmlElement<'_>) -> Option<BTreeMap<Field, CalendarRange>> 
     Some(fields)
 }
 
-/// Adds a `duration` element to a point in time, by the calendar. Returns `None` if the result is out of range.
-fn add_duration(start: i64, el: XmlElement<'_>) -> Option<i64> {
-    let span = read_duration(el).ok()?;
+/// Adds a `duration` element to a Unix time, with calendar arithmetic for months and years. Returns `None` if the
+/// result is out of range.
+fn add_duration(start: i64, element: XmlElement<'_>) -> Option<i64> {
+    let span = read_duration(element).ok()?;
     let start = jiff::Timestamp::from_second(start).ok()?.to_zoned(jiff::tz::TimeZone::UTC);
     Some(start.checked_add(span).ok()?.timestamp().as_second())
 }
 
-fn read_duration(el: XmlElement<'_>) -> Result<jiff::Span, jiff::Error> {
+fn read_duration(element: XmlElement<'_>) -> Result<jiff::Span, jiff::Error> {
     jiff::Span::new()
-        .try_years(number_or_zero(el, "years"))?
-        .try_months(number_or_zero(el, "months"))?
-        .try_weeks(number_or_zero(el, "weeks"))?
-        .try_days(number_or_zero(el, "days"))?
-        .try_hours(number_or_zero(el, "hours"))?
-        .try_minutes(number_or_zero(el, "minutes"))?
-        .try_seconds(number_or_zero(el, "seconds"))
+        .try_years(number_or_zero(element, "years"))?
+        .try_months(number_or_zero(element, "months"))?
+        .try_weeks(number_or_zero(element, "weeks"))?
+        .try_days(number_or_zero(element, "days"))?
+        .try_hours(number_or_zero(element, "hours"))?
+        .try_minutes(number_or_zero(element, "minutes"))?
+        .try_seconds(number_or_zero(element, "seconds"))
 }
 
-fn number_or_zero(el: XmlElement<'_>, name: &str) -> i64 {
-    el.attr(name).and_then(|text| text.trim().parse().ok()).unwrap_or(0)
+fn number_or_zero(element: XmlElement<'_>, name: &str) -> i64 {
+    element.attr(name).and_then(|text| text.trim().parse().ok()).unwrap_or(0)
 }
 
-/// Converts a rule to the model. Returns `None` if it cannot be read, or if it depends on something that a plan does
-/// not know, such as the parameters of the resource.
+/// Converts a Pacemaker rule to a hafen [`Rule`]. Returns `None` if it is invalid, or if it tests something that
+/// hafen's rules cannot, such as a parameter of the resource.
 pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Rule> {
     let mut rules = Vec::new();
     for child in rule.children() {
@@ -214,23 +216,23 @@ pub(crate) fn to_model_rule(rule: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) ->
     Some(if is_disjunction(rule) { Rule::Any(rules) } else { Rule::All(rules) })
 }
 
-/// Converts an `expression` to the model. Returns `None` if a plan cannot evaluate it.
-fn to_model_comparison(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<LabelComparison> {
-    if el.attr("value-source").is_some() {
+/// Converts an `expression` to a comparison of a node label. Returns `None` if hafen's planner cannot evaluate it.
+fn to_model_comparison(element: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<LabelComparison> {
+    if element.attr("value-source").is_some() {
         return None;
     }
-    let value = el.attr("value").unwrap_or("");
-    match el.attr("attribute")? {
+    let value = element.attr("value").unwrap_or("");
+    match element.attr("attribute")? {
         "#cluster-name" | "#site-name" => None,
         "#id" => {
-            if !matches!(el.attr("operation"), Some("eq" | "ne")) {
+            if !matches!(element.attr("operation"), Some("eq" | "ne")) {
                 return None;
             }
             // Only Pacemaker has node IDs, so compare with the name of the node instead.
             let node = nodes.iter().find(|node| node.id == value)?;
-            read_comparison(el, "#uname", Some(node.name))
+            read_comparison(element, "#uname", Some(node.name))
         }
-        key => read_comparison(el, key, Some(value)),
+        key => read_comparison(element, key, Some(value)),
     }
 }
 

@@ -14,32 +14,32 @@ use hafen_state::TicketState;
 use std::collections::BTreeMap;
 
 impl<'a> ConstraintReader<'_, 'a> {
-    pub fn read_ticket(&mut self, el: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
-        let Some(name) = el.attr("ticket") else {
-            return self.losses.add_harmless(el, "it names no ticket");
+    pub fn read_ticket(&mut self, element: XmlElement<'a>, tickets: &mut BTreeMap<String, Ticket>) {
+        let Some(name) = element.attr("ticket") else {
+            return self.losses.add_harmless(element, "it names no ticket");
         };
-        let mut lists = Vec::new();
-        if let Some(resource) = el.attr("rsc") {
-            lists.push((parse_role(el.attr("rsc-role")), self.resolve_name(resource)));
+        let mut roles_and_resources = Vec::new();
+        if let Some(resource) = element.attr("rsc") {
+            roles_and_resources.push((parse_role(element.attr("rsc-role")), self.resolve_name(resource)));
         }
-        for set in el.children_named("resource_set") {
-            lists.push((parse_role(set.attr("role")), self.set_members(set)));
+        for set in element.children_named("resource_set") {
+            roles_and_resources.push((parse_role(set.attr("role")), self.resource_set_members(set)));
         }
-        // Resources that need the ticket for the same role go into one document.
-        let mut by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
-        for (role, names) in lists {
+        // Resources that need the Pacemaker ticket for the same role go into one document.
+        let mut resources_by_role: Vec<(Option<Role>, Vec<ResourceId>)> = Vec::new();
+        for (role, names) in roles_and_resources {
             let resources = names.into_iter().map(ResourceId::new);
-            match by_role.iter_mut().find(|(other, _)| *other == role) {
+            match resources_by_role.iter_mut().find(|(other, _)| *other == role) {
                 Some((_, members)) => members.extend(resources),
-                None => by_role.push((role, resources.collect())),
+                None => resources_by_role.push((role, resources.collect())),
             }
         }
-        by_role.retain(|(_, resources)| !resources.is_empty());
-        if by_role.is_empty() {
-            return self.losses.add_harmless(el, "it names nothing that is configured");
+        resources_by_role.retain(|(_, resources)| !resources.is_empty());
+        if resources_by_role.is_empty() {
+            return self.losses.add_harmless(element, "it names nothing that is configured");
         }
-        let documents = by_role.into_iter().map(|(role, resources)| {
-            let on_loss = match el.attr("loss-policy") {
+        let documents = resources_by_role.into_iter().map(|(role, resources)| {
+            let on_loss = match element.attr("loss-policy") {
                 Some("fence") => OnLoss::Fence,
                 Some("freeze") => OnLoss::Freeze,
                 Some("demote") => OnLoss::Demote,
@@ -48,7 +48,7 @@ impl<'a> ConstraintReader<'_, 'a> {
             };
             Ticket { ticket: name.to_owned(), resources, role, on_loss }
         });
-        constraint_sets::insert_numbered(tickets, el.id(), documents);
+        constraint_sets::insert_numbered(tickets, element.id(), documents);
     }
 }
 
@@ -56,9 +56,10 @@ impl<'a> ConstraintReader<'_, 'a> {
 pub(crate) fn read_ticket_states(root: XmlElement<'_>) -> BTreeMap<String, TicketState> {
     let tickets = root.child("status").and_then(|status| status.child("tickets"));
     let mut states = BTreeMap::new();
-    for el in tickets.into_iter().flat_map(|tickets| tickets.children_named("ticket_state")) {
-        let state = TicketState { granted: is_true(el.attr("granted")), standby: is_true(el.attr("standby")) };
-        states.insert(el.id().to_owned(), state);
+    for element in tickets.into_iter().flat_map(|tickets| tickets.children_named("ticket_state")) {
+        let state =
+            TicketState { granted: is_true(element.attr("granted")), standby: is_true(element.attr("standby")) };
+        states.insert(element.id().to_owned(), state);
     }
     states
 }

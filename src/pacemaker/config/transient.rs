@@ -1,4 +1,4 @@
-//! Temporary location constraints that a tool wrote: moves, bans, and those of DRBD's fence handler.
+//! Temporary location constraints: the moves and bans of `crm_resource`, and the constraints of DRBD's fence handler.
 //!
 //! Input: an `rsc_location` and the resources that it names. Output: a [`TransientConstraint`], which says what to
 //! leave out of the manifests, and which overrides have the same effect.
@@ -16,11 +16,11 @@ const DRBD_FENCE_ID_PREFIX: &str = "drbd-fence-by-handler-";
 /// A constraint that is in force now, but is not part of the permanent configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TransientConstraint {
-    /// The name of the constraint. If it became several Locations, the others have a number too.
+    /// The id of the constraint. If the constraint became several Locations, the later ones are named `ID.N`.
     name: String,
-    /// What operators would set in hafen.
+    /// The hafen overrides that have the same effect as the constraint, each with its resource.
     pub(crate) overrides: Vec<(ResourceId, OverrideKind)>,
-    /// When it ends.
+    /// When the constraint expires, in milliseconds since 1970. `None` if it never does.
     pub(crate) expires_ms: Option<u64>,
 }
 
@@ -33,35 +33,35 @@ impl TransientConstraint {
 }
 
 /// Reads a location constraint as a temporary one. Returns `None` if its id does not mark it as such.
-pub(crate) fn read_transient(
-    el: XmlElement<'_>,
+pub(crate) fn read_transient_constraint(
+    element: XmlElement<'_>,
     resources: &[(&str, Option<Role>)],
     nodes: &[CibNodeFacts<'_>],
     losses: &mut LossCollector,
 ) -> Option<TransientConstraint> {
-    let mut constraint = TransientConstraint { name: el.id().to_owned(), overrides: Vec::new(), expires_ms: None };
-    if el.id().starts_with(DRBD_FENCE_ID_PREFIX) {
-        losses.add_significant(el, "DRBD set this while a copy was outdated, so the manifests leave it out");
+    let mut constraint = TransientConstraint { name: element.id().to_owned(), overrides: Vec::new(), expires_ms: None };
+    if element.id().starts_with(DRBD_FENCE_ID_PREFIX) {
+        losses.add_plan_changing(element, "DRBD set this while a copy was outdated, so the manifests leave it out");
         return Some(constraint);
     }
-    if !MOVE_ID_PREFIXES.iter().any(|prefix| el.id().starts_with(prefix)) {
+    if !MOVE_ID_PREFIXES.iter().any(|prefix| element.id().starts_with(prefix)) {
         return None;
     }
     let is_for_any_role = resources.iter().all(|(_, role)| role.is_none());
-    let manual_move = if is_for_any_role { read_manual_move(el, nodes) } else { None };
+    let manual_move = if is_for_any_role { read_manual_move(element, nodes) } else { None };
     let Some(ManualMove { kind, cli_option, expires_ms }) = manual_move else {
-        losses.add_significant(el, "set by hand, so the manifests leave it out");
+        losses.add_plan_changing(element, "set by hand, so the manifests leave it out");
         return Some(constraint);
     };
     for (name, _) in resources {
-        losses.add_harmless(el, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
+        losses.add_harmless(element, format!("moved by hand: `hafen move {name} {cli_option}` does the same"));
         constraint.overrides.push((ResourceId::new(*name), kind.clone()));
     }
     constraint.expires_ms = expires_ms;
     Some(constraint)
 }
 
-/// What an operator asked for.
+/// A move or a ban that an operator requested with Pacemaker's tools.
 struct ManualMove {
     kind: OverrideKind,
     /// The option of `hafen move` that does the same.
@@ -70,9 +70,9 @@ struct ManualMove {
 }
 
 /// Reads a move or a ban. Returns `None` if hafen has no command for it.
-fn read_manual_move(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<ManualMove> {
-    let rule = el.child("rule");
-    if el.child("lifetime").is_some() || rule.is_some_and(|rule| rule.attr("role").is_some()) {
+fn read_manual_move(element: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<ManualMove> {
+    let rule = element.child("rule");
+    if element.child("lifetime").is_some() || rule.is_some_and(|rule| rule.attr("role").is_some()) {
         return None;
     }
     let (node, expires_ms) = match rule {
@@ -84,10 +84,10 @@ fn read_manual_move(el: XmlElement<'_>, nodes: &[CibNodeFacts<'_>]) -> Option<Ma
             }
             (comparison.value.clone()?, Some(seconds_to_ms(end.0)))
         }
-        None => (el.attr("node")?.to_owned(), None),
+        None => (element.attr("node")?.to_owned(), None),
     };
     let node = NodeId::new(nodes.iter().find(|facts| facts.name.eq_ignore_ascii_case(&node))?.name);
-    match rule.unwrap_or(el).attr("score").and_then(parse_score)? {
+    match rule.unwrap_or(element).attr("score").and_then(parse_score)? {
         Score::INFINITY => {
             Some(ManualMove { cli_option: format!("--to {node}"), kind: OverrideKind::Move { to: node }, expires_ms })
         }

@@ -1,7 +1,8 @@
-//! Turns the document of a `VirtualDomain` resource into a VirtualMachine, with its domain as a template.
+//! Turns the document of a `VirtualDomain` resource into a VirtualMachine, with its libvirt domain XML as a template.
 //!
-//! The domain is not changed, so that hafen adopts a running guest. Its disks become devices that hafen does not create.
-//! The DRBD and file system resources below them stay, with their constraints.
+//! The domain XML stays unchanged, so that hafen can take over a running guest. Its disks are imported as existing
+//! devices, which hafen does not create. The DRBD and file system resources that provide these disks remain, with their
+//! constraints.
 
 use hafen_model::spec::guest::SizeMib;
 use hafen_model::{OpName, Resource, ResourceId, Spec, duration};
@@ -15,7 +16,7 @@ const VIRTUAL_DOMAIN_AGENT: &str = "ocf:heartbeat:VirtualDomain";
 /// Returns the XML of a libvirt domain, given the path of its file.
 pub type ReadDomain<'f> = &'f dyn Fn(&str) -> Result<String, ReadDomainError>;
 
-/// Why the caller does not provide the XML of a domain.
+/// Why the libvirt domain XML of a guest is not available.
 #[derive(Debug, thiserror::Error)]
 pub enum ReadDomainError {
     #[error("`{path}`: {error}; import on one of its hosts")]
@@ -43,7 +44,7 @@ enum ConvertGuestError {
     InvalidMemory,
 }
 
-/// A `VirtualDomain` resource that stays a Resource.
+/// A `VirtualDomain` resource that could not be converted to a VirtualMachine, and remains a Resource document.
 #[derive(Debug)]
 pub struct UnconvertedGuest {
     name: ResourceId,
@@ -69,8 +70,9 @@ pub struct GuestConversion {
     /// The file name and the text of each domain template.
     pub templates: Vec<(String, String)>,
     pub unconverted: Vec<UnconvertedGuest>,
-    /// A disk that several guests share is listed only for the first of them.
-    used_devices: BTreeSet<String>,
+    /// The paths of the disks already assigned to a guest. A disk that several guests share is listed only for the
+    /// first of them.
+    used_disk_paths: BTreeSet<String>,
     pub(crate) migration_transport: Option<MigrationTransport>,
 }
 
@@ -93,7 +95,8 @@ impl GuestConversion {
         }
     }
 
-    /// The fields that a VirtualMachine has in addition to those of a Resource. Records its template.
+    /// The fields that a VirtualMachine has in addition to those of a Resource. Also adds the guest's domain XML to
+    /// `templates`.
     fn guest_fields(
         &mut self,
         spec: &Spec,
@@ -111,9 +114,9 @@ impl GuestConversion {
         if !matches!(domain.attribute("type"), Some("kvm" | "qemu")) {
             return Err(ConvertGuestError::NotQemu);
         }
-        let uuid = child(domain, "uuid").and_then(|node| node.text()).ok_or(ConvertGuestError::NoUuid)?;
-        let memory = child(domain, "memory").and_then(parse_memory).ok_or(ConvertGuestError::InvalidMemory)?;
-        let cpus = child(domain, "vcpu").and_then(|node| node.text()?.trim().parse::<u32>().ok()).unwrap_or(1);
+        let uuid = find_child(domain, "uuid").and_then(|node| node.text()).ok_or(ConvertGuestError::NoUuid)?;
+        let memory = find_child(domain, "memory").and_then(parse_memory).ok_or(ConvertGuestError::InvalidMemory)?;
+        let cpus = find_child(domain, "vcpu").and_then(|node| node.text()?.trim().parse::<u32>().ok()).unwrap_or(1);
         let template = format!("{name}.xml.j2");
         let mut fields = json!({
             "memory": memory.to_string(),
@@ -131,12 +134,13 @@ impl GuestConversion {
             Some("tls") => self.migration_transport = Some(MigrationTransport::Tls),
             Some(_) | None => {}
         }
-        // The domain becomes a Jinja template, in which a brace could begin an expression.
+        // Escape each `{`, because the domain XML becomes a Jinja template, in which a brace could begin an expression.
         self.templates.push((template, xml.replace('{', "{{ '{' }}")));
         Ok(fields.as_object().cloned().unwrap_or_default())
     }
 
-    /// The disks of a domain that no earlier guest has, by name. Marks them as used.
+    /// Builds the `disks` field of a guest from its domain XML, and records the disk paths as used. Skips disks that an
+    /// earlier guest already uses.
     fn take_disks(&mut self, domain: Node<'_, '_>) -> Map<String, Value> {
         let mut disks = Map::new();
         for disk in domain.descendants() {
@@ -145,7 +149,7 @@ impl GuestConversion {
             }
             for source in disk.children().filter(|node| node.has_tag_name("source")) {
                 let Some(path) = source.attribute("file").or(source.attribute("dev")) else { continue };
-                if self.used_devices.insert(path.to_owned()) {
+                if self.used_disk_paths.insert(path.to_owned()) {
                     let name = if disks.is_empty() { "root".to_owned() } else { format!("disk{}", disks.len()) };
                     disks.insert(name, json!({ "device": path }));
                 }
@@ -155,11 +159,11 @@ impl GuestConversion {
     }
 }
 
-fn child<'a, 'input>(parent: Node<'a, 'input>, tag: &str) -> Option<Node<'a, 'input>> {
+fn find_child<'a, 'input>(parent: Node<'a, 'input>, tag: &str) -> Option<Node<'a, 'input>> {
     parent.children().find(|node| node.has_tag_name(tag))
 }
 
-/// libvirt counts in KiB unless `unit` says otherwise.
+/// Parses libvirt's `<memory>` element. The value is in KiB unless the attribute `unit` says otherwise.
 fn parse_memory(node: Node<'_, '_>) -> Option<SizeMib> {
     let unit = node.attribute("unit").unwrap_or("k").to_ascii_lowercase();
     let exponent = "bkmgt".find(unit.chars().next()?)? as u32;

@@ -1,11 +1,11 @@
 //! Writes a spec as manifests.
 //!
-//! Input: a [`Spec`], and which of its constraints come from sets. Output: files of YAML documents, as a person would
-//! write them: with the same names, without defaults, services in order of their rank, each constraint with sets as one
-//! document.
+//! Input: a [`Spec`], and its constraints that use resource sets. Output: files of YAML documents, as a person would
+//! write them. Names are preserved, default values are omitted, and services keep their order. A constraint with
+//! resource sets becomes one document.
 //!
-//! Invariant: `manifest::load_for(Purpose::Plan)` reads the same spec from them, apart from the origins (file and line)
-//! and the traits of the agents.
+//! Invariant: loading the files with `manifest::load_for(Purpose::Plan)` gives the same spec again, apart from the
+//! origins (file and line) and the agent metadata.
 //!
 //! Deliberately absent: writing files, and the state.
 
@@ -28,10 +28,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use yaml::to_yaml;
 
-/// The manifests, with the names of their files. Files without documents are left out.
+/// Writes a spec as manifests. Returns the name and the content of each file. Files without documents are left out.
 pub fn to_manifests(spec: &Spec, sets: &SetConstraints) -> Vec<(&'static str, String)> {
-    let common = CommonDefaults::from_spec(spec);
-    assemble_files(spec, sets, cluster_spec(&spec.cluster, &common), service_documents(spec, &common))
+    let common_defaults = CommonDefaults::from_spec(spec);
+    assemble_files(spec, sets, cluster_spec(&spec.cluster, &common_defaults), service_documents(spec, &common_defaults))
 }
 
 /// Like [`to_manifests()`], with a VirtualMachine for each `VirtualDomain` whose domain can be read.
@@ -40,9 +40,9 @@ pub fn to_manifests_with_guests(
     sets: &SetConstraints,
     read_domain: ReadDomain<'_>,
 ) -> (Vec<(&'static str, String)>, GuestConversion) {
-    let common = CommonDefaults::from_spec(spec);
-    let mut cluster = cluster_spec(&spec.cluster, &common);
-    let mut services = service_documents(spec, &common);
+    let common_defaults = CommonDefaults::from_spec(spec);
+    let mut cluster = cluster_spec(&spec.cluster, &common_defaults);
+    let mut services = service_documents(spec, &common_defaults);
     let mut conversion = GuestConversion::default();
     for document in &mut services {
         conversion.convert_document(spec, document, read_domain);
@@ -99,7 +99,7 @@ pub fn find_origins(files: &[(&'static str, String)]) -> BTreeMap<ObjectRef, Ori
     origins
 }
 
-/// The start of the line with the name of a document.
+/// The prefix of the YAML line that holds a document's `metadata.name`.
 const NAME_LINE_PREFIX: &str = "  name: ";
 
 /// The values that become defaults in the Cluster document, so that resources need not repeat them.
@@ -107,14 +107,13 @@ struct CommonDefaults {
     failure_threshold: u32,
     failure_timeout: Duration,
     stickiness: i32,
-    /// The interval of monitors.
     monitor_interval: Duration,
     fencing_enabled: bool,
     quorum_loss: QuorumLoss,
 }
 
 impl CommonDefaults {
-    /// The most frequent values of all resources.
+    /// Chooses as the default of each setting the value that most resources have.
     fn from_spec(spec: &Spec) -> Self {
         let resources = spec.resources.values();
         let thresholds = resources.clone().map(|resource| resource.failure.threshold);
@@ -135,7 +134,7 @@ impl CommonDefaults {
 
 /// The stickiness of a resource that sets none. It is the same for every agent.
 fn default_stickiness() -> i32 {
-    Resource::new(crate::config::resources::connection_agent()).stickiness
+    Resource::new(crate::config::resources::remote_connection_agent()).stickiness
 }
 
 /// The most frequent value; the lowest one if several are equally frequent.
@@ -149,7 +148,7 @@ fn most_frequent<T: Ord>(values: impl Iterator<Item = T>) -> Option<T> {
     Some(value)
 }
 
-/// An object without the fields that are null or an empty map.
+/// Builds a JSON object from `fields`, leaving out those whose value is null or an empty map.
 fn compact_object<const N: usize>(fields: [(&str, Value); N]) -> Value {
     let mut object = Map::new();
     for (name, value) in fields {
@@ -168,13 +167,13 @@ fn append_fields(object: &mut Value, other: Value) {
     }
 }
 
-/// A list, or null if it is empty.
-fn unless_empty<T: serde::Serialize>(items: &[T]) -> Value {
+/// Converts a list to JSON. An empty list becomes null, which [`compact_object`] leaves out.
+fn null_if_empty<T: serde::Serialize>(items: &[T]) -> Value {
     if items.is_empty() { Value::Null } else { json!(items) }
 }
 
-/// A value, or null if it is the default.
-fn unless_default<T: PartialEq + serde::Serialize>(value: T, default: T) -> Value {
+/// Converts a value to JSON. The default value becomes null, which [`compact_object`] leaves out.
+fn null_if_default<T: PartialEq + serde::Serialize>(value: T, default: T) -> Value {
     if value == default { Value::Null } else { json!(value) }
 }
 
@@ -182,11 +181,11 @@ fn document(kind: &str, name: &str, spec: Value) -> Value {
     json!({ "apiVersion": "hafen/v1alpha1", "kind": kind, "metadata": { "name": name }, "spec": spec })
 }
 
-fn duration_unless_default(value: Duration, default: Duration) -> Value {
+fn duration_or_null_if_default(value: Duration, default: Duration) -> Value {
     if value == default { Value::Null } else { json!(duration::format(value)) }
 }
 
-fn cluster_spec(cluster: &Cluster, common: &CommonDefaults) -> Value {
+fn cluster_spec(cluster: &Cluster, common_defaults: &CommonDefaults) -> Value {
     let default = Cluster::new(cluster.name.as_str());
     let detection = match cluster.detection {
         FailureDetection::DEFAULT => Value::Null,
@@ -199,37 +198,37 @@ fn cluster_spec(cluster: &Cluster, common: &CommonDefaults) -> Value {
     compact_object([
         ("detection", detection),
         ("fencing", fencing_spec(&cluster.fencing)),
-        ("quorumLoss", unless_default(cluster.quorum_loss, default.quorum_loss)),
-        ("joinGrace", duration_unless_default(cluster.join_grace, default.join_grace)),
-        ("maxRemovals", unless_default(cluster.max_removals, default.max_removals)),
-        ("symmetric", unless_default(cluster.symmetric, default.symmetric)),
-        ("placement", unless_default(cluster.placement, default.placement)),
-        ("scoring", unless_default(cluster.scoring, default.scoring)),
+        ("quorumLoss", null_if_default(cluster.quorum_loss, default.quorum_loss)),
+        ("joinGrace", duration_or_null_if_default(cluster.join_grace, default.join_grace)),
+        ("maxRemovals", null_if_default(cluster.max_removals, default.max_removals)),
+        ("symmetric", null_if_default(cluster.symmetric, default.symmetric)),
+        ("placement", null_if_default(cluster.placement, default.placement)),
+        ("scoring", null_if_default(cluster.scoring, default.scoring)),
         ("source", json!(source)),
-        ("defaults", common_defaults_spec(common)),
+        ("defaults", common_defaults_spec(common_defaults)),
     ])
 }
 
 /// The field `defaults` of the Cluster document.
-fn common_defaults_spec(common: &CommonDefaults) -> Value {
-    let interval = duration_unless_default(common.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
+fn common_defaults_spec(common_defaults: &CommonDefaults) -> Value {
+    let interval = duration_or_null_if_default(common_defaults.monitor_interval, OperationSettings::DEFAULT_INTERVAL);
     let failure = compact_object([
-        ("threshold", unless_default(common.failure_threshold, FailurePolicy::DEFAULT.threshold)),
-        ("timeout", duration_unless_default(common.failure_timeout, FailurePolicy::DEFAULT.timeout)),
+        ("threshold", null_if_default(common_defaults.failure_threshold, FailurePolicy::DEFAULT.threshold)),
+        ("timeout", duration_or_null_if_default(common_defaults.failure_timeout, FailurePolicy::DEFAULT.timeout)),
     ]);
     compact_object([
         ("operations", compact_object([("monitor", compact_object([("interval", interval)]))])),
         ("failure", failure),
-        ("stickiness", unless_default(common.stickiness, default_stickiness())),
+        ("stickiness", null_if_default(common_defaults.stickiness, default_stickiness())),
     ])
 }
 
 fn source_spec(source: &GitSource, cluster_name: &str) -> Value {
     compact_object([
         ("url", json!(source.url)),
-        ("branch", unless_default(source.branch.as_str(), defaults::SOURCE_BRANCH)),
-        ("path", unless_default(source.path.as_str(), "")),
-        ("interval", duration_unless_default(source.interval, defaults::SOURCE_INTERVAL)),
+        ("branch", null_if_default(source.branch.as_str(), defaults::SOURCE_BRANCH)),
+        ("path", null_if_default(source.path.as_str(), "")),
+        ("interval", duration_or_null_if_default(source.interval, defaults::SOURCE_INTERVAL)),
         ("webhook", json!(source.webhook.as_ref().map(|secret| json!({ "secret": { "file": secret.file } })))),
         ("report", json!(source.report.as_ref().map(|report| report_spec(report, cluster_name)))),
     ])
@@ -238,10 +237,10 @@ fn source_spec(source: &GitSource, cluster_name: &str) -> Value {
 fn report_spec(report: &ForgeReportTarget, cluster_name: &str) -> Value {
     compact_object([
         ("provider", json!(report.provider)),
-        ("url", unless_default(report.url.as_str(), report.provider.default_url().unwrap_or_default())),
+        ("url", null_if_default(report.url.as_str(), report.provider.default_url().unwrap_or_default())),
         ("project", json!(report.project)),
         ("token", json!({ "file": report.token.file })),
-        ("context", unless_default(report.context.as_str(), &defaults::report_context(cluster_name))),
+        ("context", null_if_default(report.context.as_str(), &defaults::report_context(cluster_name))),
         ("targetUrl", json!(report.target_url)),
         ("ca", json!(report.ca)),
     ])
@@ -250,17 +249,18 @@ fn report_spec(report: &ForgeReportTarget, cluster_name: &str) -> Value {
 fn fencing_spec(policy: &FencingPolicy) -> Value {
     let default = FencingPolicy::DEFAULT;
     compact_object([
-        ("enabled", unless_default(policy.enabled, default.enabled)),
-        ("when", unless_default(policy.when, default.when)),
-        ("action", unless_default(policy.action, default.action)),
-        ("timeout", duration_unless_default(policy.timeout, default.timeout)),
-        ("requireTested", unless_default(policy.require_tested, default.require_tested)),
-        ("maxFences", unless_default(policy.max_fences, default.max_fences)),
+        ("enabled", null_if_default(policy.enabled, default.enabled)),
+        ("when", null_if_default(policy.when, default.when)),
+        ("action", null_if_default(policy.action, default.action)),
+        ("timeout", duration_or_null_if_default(policy.timeout, default.timeout)),
+        ("requireTested", null_if_default(policy.require_tested, default.require_tested)),
+        ("maxFences", null_if_default(policy.max_fences, default.max_fences)),
         ("assumeOff", json!(policy.assume_off.map(duration::format))),
     ])
 }
 
-/// A secret in a file. A CIB has no other kind of secret.
+/// Converts a reference to a secret file to JSON. Returns `None` for encrypted secrets, which an imported CIB never
+/// has.
 fn file_secret(secret: &SecretRef) -> Option<Value> {
     match secret {
         SecretRef::File { file } => Some(json!({ "file": file })),
@@ -277,20 +277,20 @@ fn device_spec(device: &FencingDevice) -> Value {
         ("params", json!(device.params)),
         ("secrets", Value::Object(secrets)),
         ("targets", json!(device.targets)),
-        ("timeout", duration_unless_default(device.timeout, default.timeout)),
-        ("delay", duration_unless_default(device.delay, default.delay)),
-        ("retries", unless_default(device.retries, default.retries)),
-        ("check", duration_unless_default(device.check, default.check)),
+        ("timeout", duration_or_null_if_default(device.timeout, default.timeout)),
+        ("delay", duration_or_null_if_default(device.delay, default.delay)),
+        ("retries", null_if_default(device.retries, default.retries)),
+        ("check", duration_or_null_if_default(device.check, default.check)),
     ])
 }
 
 fn node_document(name: &str, node: &NodeDefinition) -> Value {
     let spec = compact_object([
-        ("addresses", unless_empty(&node.addresses)),
-        ("role", unless_default(node.role, defaults::NODE_ROLE)),
+        ("addresses", null_if_empty(&node.addresses)),
+        ("role", null_if_default(node.role, defaults::NODE_ROLE)),
         ("connection", json!(node.connection)),
         ("capacity", json!(node.capacity)),
-        ("fencing", unless_empty(&node.fencing)),
+        ("fencing", null_if_empty(&node.fencing)),
     ]);
     let mut document = document("Node", name, spec);
     if !node.labels.is_empty() {
@@ -299,32 +299,35 @@ fn node_document(name: &str, node: &NodeDefinition) -> Value {
     document
 }
 
-/// Resources, groups and clones in order of their rank.
-fn service_documents(spec: &Spec, common: &CommonDefaults) -> Vec<Value> {
-    let mut ranked: Vec<(u32, Value)> = Vec::new();
+/// The documents of all resources, groups, clones and bundles, in the order in which the CIB defined them.
+fn service_documents(spec: &Spec, common_defaults: &CommonDefaults) -> Vec<Value> {
+    let mut ranked_documents: Vec<(u32, Value)> = Vec::new();
     let bundle_parts: BTreeSet<ResourceId> =
         spec.bundles.iter().flat_map(|(name, bundle)| bundle.generated_ids(name)).collect();
     for (name, resource) in spec.resources.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
-        ranked.push((
+        ranked_documents.push((
             resource.rank,
-            document("Resource", name.as_str(), resource_spec(resource, spec.depths.get(name), common)),
+            document("Resource", name.as_str(), resource_spec(resource, spec.depths.get(name), common_defaults)),
         ));
     }
     for (name, group) in spec.groups.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
-        ranked
+        ranked_documents
             .push((group.rank, document("Group", name.as_str(), compact_object([("members", json!(group.members))]))));
     }
     for (name, clone) in spec.clones.iter().filter(|(name, _)| !bundle_parts.contains(*name)) {
-        ranked.push((clone.rank, document("Clone", name.as_str(), clone_spec(clone))));
+        ranked_documents.push((clone.rank, document("Clone", name.as_str(), clone_spec(clone))));
     }
     for (name, bundle) in &spec.bundles {
         let parts = bundle.parts(name);
         let container_id = parts.iter().find(|(part, _)| *part == BundlePart::Container).map(|(_, id)| id);
         let container_resource = container_id.and_then(|id| spec.resources.get(id));
-        ranked.push((bundle.rank, document("Bundle", name.as_str(), bundle_spec(bundle, container_resource, common))));
+        ranked_documents.push((
+            bundle.rank,
+            document("Bundle", name.as_str(), bundle_spec(bundle, container_resource, common_defaults)),
+        ));
     }
-    ranked.sort_by_key(|(rank, _)| *rank);
-    ranked.into_iter().map(|(_, document)| document).collect()
+    ranked_documents.sort_by_key(|(rank, _)| *rank);
+    ranked_documents.into_iter().map(|(_, document)| document).collect()
 }
 
 fn clone_spec(clone: &CloneSpec) -> Value {
@@ -332,18 +335,19 @@ fn clone_spec(clone: &CloneSpec) -> Value {
     let mut fields = compact_object([
         ("resource", json!(clone.resource)),
         ("max", json!(clone.max)),
-        ("perNode", unless_default(clone.per_node, default.per_node)),
-        ("notify", unless_default(clone.notify, default.notify)),
-        ("interleave", unless_default(clone.interleave, default.interleave)),
-        ("ordered", unless_default(clone.ordered, default.ordered)),
-        ("globallyUnique", unless_default(clone.globally_unique, default.globally_unique)),
+        ("perNode", null_if_default(clone.per_node, default.per_node)),
+        ("notify", null_if_default(clone.notify, default.notify)),
+        ("interleave", null_if_default(clone.interleave, default.interleave)),
+        ("ordered", null_if_default(clone.ordered, default.ordered)),
+        ("globallyUnique", null_if_default(clone.globally_unique, default.globally_unique)),
         ("enough", json!(clone.min_running)),
     ]);
-    // Even an empty `promotable` makes the clone promotable, so `compact_object` must not get to remove it.
+    // Even an empty `promotable` makes the clone promotable, so add it after `compact_object`, which would drop an
+    // empty map.
     if let Some(promotable) = clone.promotable {
         fields["promotable"] = compact_object([
-            ("max", unless_default(promotable.max, defaults::PROMOTABLE.max)),
-            ("perNode", unless_default(promotable.per_node, defaults::PROMOTABLE.per_node)),
+            ("max", null_if_default(promotable.max, defaults::PROMOTABLE.max)),
+            ("perNode", null_if_default(promotable.per_node, defaults::PROMOTABLE.per_node)),
         ]);
     }
     fields
@@ -353,20 +357,20 @@ fn mount_spec(mount: &BundleMount) -> Value {
     compact_object([
         ("from", json!(mount.from)),
         ("to", json!(mount.to)),
-        ("perReplica", unless_default(mount.per_replica, false)),
-        ("options", unless_default(mount.options.as_str(), "")),
+        ("perReplica", null_if_default(mount.per_replica, false)),
+        ("options", null_if_default(mount.options.as_str(), "")),
     ])
 }
 
-fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefaults) -> Value {
+fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common_defaults: &CommonDefaults) -> Value {
     let network = &bundle.network;
     let container = compact_object([
         ("runtime", json!(bundle.runtime)),
         ("image", json!(bundle.image)),
-        ("replicas", unless_default(bundle.replicas, defaults::bundle_replicas(bundle.promoted))),
-        ("perHost", unless_default(bundle.per_host, defaults::BUNDLE_REPLICAS_PER_HOST)),
+        ("replicas", null_if_default(bundle.replicas, defaults::bundle_replicas(bundle.promoted))),
+        ("perHost", null_if_default(bundle.per_host, defaults::BUNDLE_REPLICAS_PER_HOST)),
         ("promoted", json!(bundle.promoted)),
-        ("runOptions", unless_default(bundle.run_options.as_str(), "")),
+        ("runOptions", null_if_default(bundle.run_options.as_str(), "")),
         ("command", json!(bundle.command)),
     ]);
     let network = compact_object([
@@ -375,64 +379,67 @@ fn bundle_spec(bundle: &Bundle, settings: Option<&Resource>, common: &CommonDefa
         ("interface", json!(network.interface)),
         ("port", json!(network.port)),
         ("mode", json!(network.mode)),
-        ("publish", unless_empty(&network.publish)),
+        ("publish", null_if_empty(&network.publish)),
     ]);
     let storage: Vec<Value> = bundle.storage.iter().map(mount_spec).collect();
     let mut fields = compact_object([
         ("container", container),
         ("network", network),
-        ("storage", unless_empty(&storage)),
+        ("storage", null_if_empty(&storage)),
         ("resource", json!(bundle.resource)),
-        ("interleave", unless_default(bundle.interleave, false)),
-        ("scoresOf", unless_default(bundle.scores, ScoresOf::default())),
+        ("interleave", null_if_default(bundle.interleave, false)),
+        ("scoresOf", null_if_default(bundle.scores, ScoresOf::default())),
     ]);
     if let Some(settings) = settings {
-        append_fields(&mut fields, settings_spec(settings, None, common));
+        append_fields(&mut fields, settings_spec(settings, None, common_defaults));
     }
     fields
 }
 
-fn resource_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
+fn resource_spec(resource: &Resource, depths: Option<&MonitorDepths>, common_defaults: &CommonDefaults) -> Value {
     let mut fields = compact_object([("agent", json!(resource.agent)), ("params", json!(resource.params))]);
-    let extra = compact_object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
-    append_fields(&mut fields, settings_spec(resource, depths, common));
-    append_fields(&mut fields, extra);
+    let extra_fields =
+        compact_object([("utilization", json!(resource.utilization)), ("inside", json!(resource.inside))]);
+    append_fields(&mut fields, settings_spec(resource, depths, common_defaults));
+    append_fields(&mut fields, extra_fields);
     fields
 }
 
 /// The settings of a resource that differ from the defaults.
-fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common: &CommonDefaults) -> Value {
+fn settings_spec(resource: &Resource, depths: Option<&MonitorDepths>, common_defaults: &CommonDefaults) -> Value {
     let default = Resource::new(resource.agent.clone());
     let failure = compact_object([
-        ("threshold", unless_default(resource.failure.threshold, common.failure_threshold)),
-        ("timeout", duration_unless_default(resource.failure.timeout, common.failure_timeout)),
+        ("threshold", null_if_default(resource.failure.threshold, common_defaults.failure_threshold)),
+        ("timeout", duration_or_null_if_default(resource.failure.timeout, common_defaults.failure_timeout)),
     ]);
     compact_object([
-        ("operations", operations_spec(resource, &depths.copied().unwrap_or_default(), common)),
+        ("operations", operations_spec(resource, &depths.copied().unwrap_or_default(), common_defaults)),
         ("failure", failure),
-        ("stickiness", unless_default(resource.stickiness, common.stickiness)),
-        ("priority", unless_default(resource.priority, default.priority)),
-        ("targetRole", unless_default(resource.target_role, default.target_role)),
-        ("managed", unless_default(resource.managed, default.managed)),
-        ("maintenance", unless_default(resource.maintenance, default.maintenance)),
-        ("requires", unless_default(resource.requires, defaults::requires(common.fencing_enabled))),
-        ("quorumLoss", unless_default(resource.quorum_loss, common.quorum_loss)),
-        ("migratable", unless_default(resource.migratable, default.migratable)),
-        ("multipleActive", unless_default(resource.multiple_active, default.multiple_active)),
-        ("influence", unless_default(resource.influence, default.influence)),
+        ("stickiness", null_if_default(resource.stickiness, common_defaults.stickiness)),
+        ("priority", null_if_default(resource.priority, default.priority)),
+        ("targetRole", null_if_default(resource.target_role, default.target_role)),
+        ("managed", null_if_default(resource.managed, default.managed)),
+        ("maintenance", null_if_default(resource.maintenance, default.maintenance)),
+        ("requires", null_if_default(resource.requires, defaults::requires(common_defaults.fencing_enabled))),
+        ("quorumLoss", null_if_default(resource.quorum_loss, common_defaults.quorum_loss)),
+        ("migratable", null_if_default(resource.migratable, default.migratable)),
+        ("multipleActive", null_if_default(resource.multiple_active, default.multiple_active)),
+        ("influence", null_if_default(resource.influence, default.influence)),
     ])
 }
 
-fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonDefaults) -> Value {
+fn operations_spec(resource: &Resource, depths: &MonitorDepths, common_defaults: &CommonDefaults) -> Value {
     let mut operations = Map::new();
     for (name, operation) in &resource.operations {
-        let default = OperationSettings::new(*name, common.fencing_enabled);
+        let default = OperationSettings::new(*name, common_defaults.fencing_enabled);
         let default_timeout = OperationSettings::default_timeout(&resource.agent, *name);
-        // Only monitors have an interval and a depth.
+        // Only monitors have an interval and a depth (`OCF_CHECK_LEVEL`).
         let (interval, depth) = match name {
-            OpName::Monitor => (duration_unless_default(operation.interval, common.monitor_interval), depths.monitor),
+            OpName::Monitor => {
+                (duration_or_null_if_default(operation.interval, common_defaults.monitor_interval), depths.monitor)
+            }
             OpName::MonitorPromoted => {
-                (duration_unless_default(operation.interval, default.interval), depths.monitor_promoted)
+                (duration_or_null_if_default(operation.interval, default.interval), depths.monitor_promoted)
             }
             OpName::Start
             | OpName::Stop
@@ -445,8 +452,8 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonD
         };
         let fields = compact_object([
             ("interval", interval),
-            ("timeout", duration_unless_default(operation.timeout, default_timeout)),
-            ("onFail", unless_default(operation.on_fail, default.on_fail)),
+            ("timeout", duration_or_null_if_default(operation.timeout, default_timeout)),
+            ("onFail", null_if_default(operation.on_fail, default.on_fail)),
             ("depth", json!(depth)),
         ]);
         let is_implicit = matches!(name, OpName::Start | OpName::Stop | OpName::Monitor);
@@ -457,7 +464,7 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonD
     if let Some(deep) = depths.deep {
         let fields = compact_object([
             ("interval", json!(duration::format(deep.interval))),
-            ("timeout", duration_unless_default(deep.timeout, OperationSettings::DEFAULT_TIMEOUT)),
+            ("timeout", duration_or_null_if_default(deep.timeout, OperationSettings::DEFAULT_TIMEOUT)),
             ("depth", json!(deep.depth)),
         ]);
         operations.insert("monitorDeep".to_owned(), fields);
@@ -467,14 +474,14 @@ fn operations_spec(resource: &Resource, depths: &MonitorDepths, common: &CommonD
 
 fn constraint_documents(spec: &Spec, sets: &SetConstraints) -> Vec<Value> {
     let mut documents = Vec::new();
-    let covered = CoveredBySets::new(spec, sets);
-    for (name, order) in spec.orders.iter().filter(|(name, _)| !covered.orders.contains(*name)) {
+    let expanded_pairs = ExpandedPairNames::new(spec, sets);
+    for (name, order) in spec.orders.iter().filter(|(name, _)| !expanded_pairs.orders.contains(*name)) {
         documents.push(document("Order", name, order_spec(order)));
     }
     for (name, sets) in &sets.orders {
         documents.push(document("Order", name, order_sets_spec(sets)));
     }
-    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !covered.colocations.contains(*name)) {
+    for (name, colocation) in spec.colocations.iter().filter(|(name, _)| !expanded_pairs.colocations.contains(*name)) {
         documents.push(document("Colocation", name, colocation_spec(colocation, spec)));
     }
     for (name, sets) in &sets.colocations {
@@ -488,36 +495,38 @@ fn constraint_documents(spec: &Spec, sets: &SetConstraints) -> Vec<Value> {
             ("ticket", json!(ticket.ticket)),
             ("resources", json!(ticket.resources)),
             ("role", json!(ticket.role)),
-            ("onLoss", unless_default(ticket.on_loss, OnLoss::default_for(ticket.role))),
+            ("onLoss", null_if_default(ticket.on_loss, OnLoss::default_for(ticket.role))),
         ];
         documents.push(document("Ticket", name, compact_object(fields)));
     }
     documents
 }
 
-/// The names of orders and colocations that a document with sets already covers.
-struct CoveredBySets {
+/// The names of the pairwise orders and colocations that were expanded from constraints with resource sets. They get no
+/// documents of their own, because the original constraint is written instead.
+struct ExpandedPairNames {
     orders: BTreeSet<String>,
     colocations: BTreeSet<String>,
 }
 
-impl CoveredBySets {
+impl ExpandedPairNames {
     fn new(spec: &Spec, sets: &SetConstraints) -> Self {
-        let mut covered = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
+        let mut expanded_pairs = Self { orders: BTreeSet::new(), colocations: BTreeSet::new() };
         for (name, sets) in &sets.orders {
-            covered.orders.extend(names_of_pairs(&spec.orders, name, &sets.pairs()));
+            expanded_pairs.orders.extend(names_of_pairs(&spec.orders, name, &sets.pairs()));
         }
         for (name, sets) in &sets.colocations {
             let pairs = sets.pairs(|dependent| spec.influence_of(dependent));
-            covered.colocations.extend(names_of_pairs(&spec.colocations, name, &pairs));
+            expanded_pairs.colocations.extend(names_of_pairs(&spec.colocations, name, &pairs));
         }
-        covered
+        expanded_pairs
     }
 }
 
-/// The names under which the pairs of the constraint `name` are stored.
+/// A constraint with resource sets expands to `pairs`. Returns the keys (`name` or `name.N`) under which `constraints`
+/// stores those pairs.
 fn names_of_pairs<T: PartialEq>(constraints: &BTreeMap<String, T>, name: &str, pairs: &[T]) -> Vec<String> {
-    let mut candidates = numbered_parts(constraints, name);
+    let mut candidates = entries_with_numbered_name(constraints, name);
     let mut names = Vec::new();
     for pair in pairs {
         let Some((pair_name, _)) = candidates.find(|(_, constraint)| *constraint == pair) else { break };
@@ -526,22 +535,26 @@ fn names_of_pairs<T: PartialEq>(constraints: &BTreeMap<String, T>, name: &str, p
     names
 }
 
-/// The constraints that come from one document with sets, in their original order.
-fn numbered_parts<'s, T>(map: &'s BTreeMap<String, T>, name: &str) -> impl Iterator<Item = (&'s String, &'s T)> {
+/// The entries of `map` whose key is `name` or `name.N`, in the order of N. They are the pairs that one constraint with
+/// resource sets expanded to.
+fn entries_with_numbered_name<'s, T>(
+    map: &'s BTreeMap<String, T>,
+    name: &str,
+) -> impl Iterator<Item = (&'s String, &'s T)> {
     let prefix = format!("{name}.");
-    let mut numbered = Vec::new();
+    let mut numbered_entries = Vec::new();
     for (key, value) in map.range(prefix.clone()..) {
         let Some(suffix) = key.strip_prefix(&prefix) else { break };
         if let Ok(number) = suffix.parse::<usize>() {
-            numbered.push((number, (key, value)));
+            numbered_entries.push((number, (key, value)));
         }
     }
-    numbered.sort_by_key(|(number, _)| *number);
-    map.get_key_value(name).into_iter().chain(numbered.into_iter().map(|(_, part)| part))
+    numbered_entries.sort_by_key(|(number, _)| *number);
+    map.get_key_value(name).into_iter().chain(numbered_entries.into_iter().map(|(_, part)| part))
 }
 
 fn order_end_spec(end: &OrderEnd) -> Value {
-    compact_object([("resource", json!(end.resource)), ("action", unless_default(end.action, defaults::ORDER_ACTION))])
+    compact_object([("resource", json!(end.resource)), ("action", null_if_default(end.action, defaults::ORDER_ACTION))])
 }
 
 fn order_spec(order: &Order) -> Value {
@@ -551,7 +564,7 @@ fn order_spec(order: &Order) -> Value {
             std::iter::once(&order.first).chain(&order.alternatives).map(|end| &end.resource).collect();
         first = compact_object([
             ("anyOf", json!(any_of)),
-            ("action", unless_default(order.first.action, defaults::ORDER_ACTION)),
+            ("action", null_if_default(order.first.action, defaults::ORDER_ACTION)),
         ]);
     }
     if order.any_copy {
@@ -560,32 +573,32 @@ fn order_spec(order: &Order) -> Value {
     compact_object([
         ("first", first),
         ("then", order_end_spec(&order.then)),
-        ("strength", unless_default(order.strength, defaults::ORDER_STRENGTH)),
-        ("symmetric", unless_default(order.symmetric, defaults::order_is_symmetric(order.strength))),
+        ("strength", null_if_default(order.strength, defaults::ORDER_STRENGTH)),
+        ("symmetric", null_if_default(order.symmetric, defaults::order_is_symmetric(order.strength))),
     ])
 }
 
 fn order_set_spec(set: &OrderSet) -> Value {
     compact_object([
         ("members", json!(set.members)),
-        ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
-        ("requireAll", unless_default(set.require_all, defaults::SET_REQUIRES_ALL)),
-        ("action", unless_default(set.action, defaults::ORDER_ACTION)),
+        ("sequential", null_if_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+        ("requireAll", null_if_default(set.require_all, defaults::SET_REQUIRES_ALL)),
+        ("action", null_if_default(set.action, defaults::ORDER_ACTION)),
     ])
 }
 
 fn order_sets_spec(sets: &OrderSets) -> Value {
     compact_object([
         ("sets", sets.sets.iter().filter(|set| !set.members.is_empty()).map(order_set_spec).collect()),
-        ("strength", unless_default(sets.strength, defaults::ORDER_STRENGTH)),
-        ("symmetric", unless_default(sets.symmetric, defaults::order_is_symmetric(sets.strength))),
+        ("strength", null_if_default(sets.strength, defaults::ORDER_STRENGTH)),
+        ("symmetric", null_if_default(sets.symmetric, defaults::order_is_symmetric(sets.strength))),
     ])
 }
 
 fn weight_value(strength: Strength, weight: u32) -> Value {
     match strength {
         Strength::Preferred | Strength::Avoid if weight >= Score::INFINITY.value().unsigned_abs() => json!("Infinite"),
-        Strength::Preferred | Strength::Avoid => unless_default(weight, defaults::WEIGHT),
+        Strength::Preferred | Strength::Avoid => null_if_default(weight, defaults::WEIGHT),
         Strength::Required | Strength::Forbidden => Value::Null,
     }
 }
@@ -598,19 +611,20 @@ fn colocation_spec(colocation: &Colocation, spec: &Spec) -> Value {
             "with",
             compact_object([("resource", json!(colocation.with.resource)), ("role", json!(colocation.with.role))]),
         ),
-        ("strength", unless_default(colocation.strength, defaults::STRENGTH)),
+        ("strength", null_if_default(colocation.strength, defaults::STRENGTH)),
         ("weight", weight_value(colocation.strength, colocation.weight)),
         ("nodeLabel", json!(colocation.node_label)),
-        ("influence", unless_default(colocation.influence, spec.influence_of(&colocation.resource.resource))),
+        ("influence", null_if_default(colocation.influence, spec.influence_of(&colocation.resource.resource))),
     ])
 }
 
-/// One of `sets`. Its strength is written only if it differs from that of the whole constraint.
+/// The manifest fields of one resource set of a colocation. The set's strength is written only if it differs from the
+/// strength of the whole constraint.
 fn colocation_set_spec(set: &ColocationSet, sets: &ColocationSets) -> Value {
     let own_strength = set.strength.filter(|own_strength| *own_strength != (sets.strength, sets.weight));
     compact_object([
         ("members", json!(set.members)),
-        ("sequential", unless_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
+        ("sequential", null_if_default(set.sequential, defaults::SET_IS_SEQUENTIAL)),
         ("role", json!(set.role)),
         ("strength", json!(own_strength.map(|(strength, _)| strength))),
         ("weight", own_strength.map_or(Value::Null, |(strength, own_weight)| weight_value(strength, own_weight))),
@@ -621,7 +635,7 @@ fn colocation_sets_spec(sets: &ColocationSets) -> Value {
     let non_empty_sets = sets.sets.iter().filter(|set| !set.members.is_empty());
     compact_object([
         ("sets", non_empty_sets.map(|set| colocation_set_spec(set, sets)).collect()),
-        ("strength", unless_default(sets.strength, defaults::STRENGTH)),
+        ("strength", null_if_default(sets.strength, defaults::STRENGTH)),
         ("weight", weight_value(sets.strength, sets.weight)),
         ("nodeLabel", json!(sets.node_label)),
         ("influence", json!(sets.influence)),
@@ -638,10 +652,10 @@ fn location_spec(location: &Location) -> Value {
         ("resource", json!(location.resource)),
         ("nodes", nodes),
         ("role", json!(location.role)),
-        ("strength", unless_default(location.strength, defaults::STRENGTH)),
+        ("strength", null_if_default(location.strength, defaults::STRENGTH)),
         ("weight", weight_value(location.strength, location.weight)),
         ("weightFrom", json!(location.weight_from)),
-        ("discovery", unless_default(location.discovery, Discovery::default())),
+        ("discovery", null_if_default(location.discovery, Discovery::default())),
     ])
 }
 

@@ -7,7 +7,7 @@ use hafen_model::duration;
 use hafen_model::text::quoted;
 use serde_json::{Map, Value};
 
-/// A document as text.
+/// Formats a document as YAML.
 pub(crate) fn to_yaml(document: &Value) -> String {
     let mut text = String::new();
     if let Value::Object(map) = document {
@@ -16,7 +16,8 @@ pub(crate) fn to_yaml(document: &Value) -> String {
     text
 }
 
-/// Writes a map. If `continues_line` is true, the caller has written a dash where the first key would be indented.
+/// Writes a map in YAML block style. `continues_line` is true if the caller has just written a list item's `- `, so the
+/// first key needs no indentation.
 fn write_block(map: &Map<String, Value>, depth: usize, continues_line: bool, text: &mut String) {
     for (index, (name, value)) in map.iter().enumerate() {
         if index > 0 || !continues_line {

@@ -1,7 +1,7 @@
 //! New names for objects whose names hafen does not allow, such as `büro`.
 //!
-//! Input: a CIB. Output: the same CIB with valid names in all definitions, references and histories; and a loss for each
-//! new name. Everything else in the import reads only this CIB.
+//! Input: a CIB. Output: the same CIB with valid names in all definitions, references and operation histories, and a
+//! loss for each new name. The rest of the import sees only the new names.
 //!
 //! Invariant: two objects never get the same name. A valid name stays as it is.
 
@@ -10,18 +10,18 @@ use super::xml::{XmlElement, XmlTree};
 use crate::config::pattern;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The length of the longest valid name.
+/// The maximum length of an object's name in hafen.
 const MAX_NAME_LENGTH: usize = 128;
 /// A name that is too long is cut to this length, which leaves room for the prefixes and numbers that the import adds.
 const TRUNCATED_LENGTH: usize = 100;
-/// Attributes whose value is a name.
+/// The XML attributes whose value is the name of an object, or a list of names.
 const REFERENCE_ATTRS: [&str; 11] =
     ["id", "uname", "rsc", "with-rsc", "first", "then", "node", "target", "ticket", "dc-uuid", "devices"];
-/// Settings whose value has names of nodes, or the name of a resource.
+/// The `nvpair` settings whose value contains names of nodes or resources.
 const SETTINGS_WITH_NAMES: [&str; 5] =
     ["remote-node", "container", "pcmk_host_list", "pcmk_host_map", "pcmk_delay_base"];
 
-/// Makes a valid name from a text. Characters that a name may not contain become `_`.
+/// Makes a valid name from a string. Characters that a name may not contain become `_`.
 pub(super) fn sanitize_name(text: &str) -> String {
     let length = if text.chars().count() > MAX_NAME_LENGTH { TRUNCATED_LENGTH } else { MAX_NAME_LENGTH };
     let mut name = String::new();
@@ -44,20 +44,20 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
     if new_names.is_empty() {
         return;
     }
-    for el in tree.elements() {
-        for pattern in ["rsc-pattern", "target-pattern"].iter().filter_map(|name| el.attr(name)) {
+    for element in tree.elements() {
+        for pattern in ["rsc-pattern", "target-pattern"].iter().filter_map(|name| element.attr(name)) {
             let old_matches =
                 pattern::matching_names(pattern, new_names.keys().map(String::as_str)).unwrap_or_default();
             if let Some(old) = old_matches.first() {
-                losses.add_significant(
-                    el,
+                losses.add_plan_changing(
+                    element,
                     format!("its pattern is for the name `{old}`, which is `{}` here", new_names[*old]),
                 );
             }
         }
     }
-    tree.replace_values(|el, name, value| {
-        let is_reference = REFERENCE_ATTRS.contains(&name) || (name == "value" && is_setting_with_names(el));
+    tree.replace_values(|element, name, value| {
+        let is_reference = REFERENCE_ATTRS.contains(&name) || (name == "value" && is_setting_with_names(element));
         if !is_reference {
             return None;
         }
@@ -67,21 +67,24 @@ pub(super) fn rename_invalid_names(tree: &mut XmlTree<'_>, losses: &mut LossColl
 
 /// The new name for each old one that is not valid.
 fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<String, String> {
-    let invalid: Vec<(XmlElement<'_>, &str)> = all_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
+    let invalid_names: Vec<(XmlElement<'_>, &str)> = all_names(tree).filter(|(_, name)| !is_valid_name(name)).collect();
     let mut new_names: BTreeMap<String, String> = BTreeMap::new();
-    if invalid.is_empty() {
+    if invalid_names.is_empty() {
         return new_names;
     }
     let mut taken: BTreeSet<String> =
         all_names(tree).map(|(_, name)| name).filter(|name| is_valid_name(name)).map(str::to_owned).collect();
-    for (el, old) in invalid {
-        let is_new = !new_names.contains_key(old);
-        let new = new_names.entry(old.to_owned()).or_insert_with(|| reserve_free_name(&sanitize_name(old), &mut taken));
-        if el.tag() == "node" {
-            let message = format!("its name `{old}` is `{new}` here, but a machine keeps its name: rename the machine");
-            losses.add_significant(el, message);
-        } else if is_new {
-            losses.add_harmless(el, format!("the name `{old}`, which is `{new}` here"));
+    for (element, old_name) in invalid_names {
+        let is_first_occurrence = !new_names.contains_key(old_name);
+        let new_name = new_names
+            .entry(old_name.to_owned())
+            .or_insert_with(|| reserve_free_name(&sanitize_name(old_name), &mut taken));
+        if element.tag() == "node" {
+            let message =
+                format!("its name `{old_name}` is `{new_name}` here, but a machine keeps its name: rename the machine");
+            losses.add_plan_changing(element, message);
+        } else if is_first_occurrence {
+            losses.add_harmless(element, format!("the name `{old_name}`, which is `{new_name}` here"));
         }
     }
     new_names
@@ -89,44 +92,44 @@ fn choose_new_names(tree: &XmlTree<'_>, losses: &mut LossCollector) -> BTreeMap<
 
 /// Every name that the CIB defines, with the element that defines it.
 fn all_names<'a>(tree: &'a XmlTree<'a>) -> impl Iterator<Item = (XmlElement<'a>, &'a str)> {
-    tree.elements().flat_map(|el| defined_names(el).into_iter().flatten().map(move |name| (el, name)))
+    tree.elements().flat_map(|element| defined_names(element).into_iter().flatten().map(move |name| (element, name)))
 }
 
-/// The name, with a number if another object has it.
+/// Returns `name`, or `name-N` if `name` is in `taken`. Adds the result to `taken`.
 fn reserve_free_name(name: &str, taken: &mut BTreeSet<String>) -> String {
     let stem: String = name.chars().take(TRUNCATED_LENGTH).collect();
-    let numbered = (2_u32..).map(|number| format!("{stem}-{number}"));
-    let free_name = std::iter::once(name.to_owned()).chain(numbered).find(|name| !taken.contains(name));
+    let numbered_names = (2_u32..).map(|number| format!("{stem}-{number}"));
+    let free_name = std::iter::once(name.to_owned()).chain(numbered_names).find(|name| !taken.contains(name));
     let free_name = free_name.unwrap_or_default();
     taken.insert(free_name.clone());
     free_name
 }
 
-/// The names that an element gives to objects.
-fn defined_names(el: XmlElement<'_>) -> [Option<&str>; 2] {
-    match el.tag() {
-        "node" | "node_state" => [el.attr("uname").or(el.attr("id")), None],
-        "primitive" | "group" | "clone" | "master" | "bundle" | "ticket_state" => [el.attr("id"), None],
-        "rsc_order" | "rsc_colocation" | "rsc_location" | "rsc_ticket" => [el.attr("id"), el.attr("ticket")],
-        // The copies of a clone have a number behind a colon.
+/// The object names that an XML element defines, such as the id of a primitive. There are at most two.
+fn defined_names(element: XmlElement<'_>) -> [Option<&str>; 2] {
+    match element.tag() {
+        "node" | "node_state" => [element.attr("uname").or(element.attr("id")), None],
+        "primitive" | "group" | "clone" | "master" | "bundle" | "ticket_state" => [element.attr("id"), None],
+        "rsc_order" | "rsc_colocation" | "rsc_location" | "rsc_ticket" => [element.attr("id"), element.attr("ticket")],
+        // The id of a clone's replica is `name:N`. Take only the name.
         "lrm_resource" => {
-            let id = el.id();
+            let id = element.id();
             [Some(&id[..id.bytes().position(|byte| byte == b':').unwrap_or(id.len())]), None]
         }
-        "nvpair" if el.attr("name") == Some("remote-node") => [el.attr("value"), None],
+        "nvpair" if element.attr("name") == Some("remote-node") => [element.attr("value"), None],
         _ => [None, None],
     }
 }
 
-fn is_setting_with_names(el: XmlElement<'_>) -> bool {
-    match el.tag() {
-        "nvpair" => el.attr("name").is_some_and(|name| SETTINGS_WITH_NAMES.contains(&name)),
-        "expression" => el.attr("attribute") == Some("#uname"),
+fn is_setting_with_names(element: XmlElement<'_>) -> bool {
+    match element.tag() {
+        "nvpair" => element.attr("name").is_some_and(|name| SETTINGS_WITH_NAMES.contains(&name)),
+        "expression" => element.attr("attribute") == Some("#uname"),
         _ => false,
     }
 }
 
-/// A value with new names: one name, or a list of names that may each have a value behind a colon.
+/// Replaces the renamed objects in an attribute value. The value is one name, or a list such as `n1,n2` or `n1:7;n2:8`.
 fn replace_names(new_names: &BTreeMap<String, String>, value: &str) -> String {
     if let Some(new) = new_names.get(value) {
         return new.clone();

@@ -1,9 +1,10 @@
 //! Reads the status of resources that run inside the containers of bundles.
 //!
-//! Input: the histories and attributes of the nodes inside bundles. Output: the same, as if the hosts had reported
-//! them: histories with the number of the replica, and promotion scores with this number in their name.
+//! Input: the operation histories and attributes of the bundle nodes, which represent the inside of the containers.
+//! Output: the same data, assigned to the hosts of the containers. Each history gets its replica number, and each
+//! promotion score attribute gets that number as a suffix.
 //!
-//! Deliberately absent: guests, which are nodes of their own.
+//! Deliberately absent: Pacemaker's guest nodes, which are imported as separate nodes.
 
 use super::nodes::ImportedNode;
 use super::sections::{lrm_resources, node_states};
@@ -17,14 +18,14 @@ impl<'a> StatusReader<'_, 'a> {
     /// Copies the promotion scores of resources inside containers to the hosts of the containers.
     pub(crate) fn copy_container_scores(&mut self, histories: &[ResourceHistory<'a>]) {
         for layout in self.context.bundles {
-            let Some(inner) = layout.part_id(BundlePart::Inner) else { continue };
-            let attribute = format!("master-{inner}");
-            for (number, replica) in (0_u32..).zip(&layout.replicas) {
-                let Some(host) = self.container_host(histories, layout, number) else { continue };
-                let Some(score) = self.transient_attribute(&replica.inner_node, &attribute) else { continue };
+            let Some(inner_resource) = layout.part_id(BundlePart::Inner) else { continue };
+            let attribute = format!("master-{inner_resource}");
+            for (replica_number, replica) in (0_u32..).zip(&layout.replicas) {
+                let Some(host) = self.container_host_index(histories, layout, replica_number) else { continue };
+                let Some(score) = self.transient_attribute(&replica.bundle_node_name, &attribute) else { continue };
                 let host = NodeId::new(self.node_name(host));
                 if let Some(node) = self.state.nodes.get_mut(&host) {
-                    node.attributes.insert(format!("{attribute}:{number}"), score.to_owned());
+                    node.attributes.insert(format!("{attribute}:{replica_number}"), score.to_owned());
                 }
             }
         }
@@ -41,49 +42,57 @@ impl<'a> StatusReader<'_, 'a> {
             .find_map(|pair| pair.attr("value"))
     }
 
-    /// Adds the histories of resources inside containers. The CIB keeps them under separate nodes.
+    /// Adds the operation histories of resources inside containers, and assigns each to the container's host. The CIB
+    /// stores them under the bundle nodes.
     pub(crate) fn add_container_histories(&self, histories: &mut Vec<ResourceHistory<'a>>) {
-        let states: BTreeMap<&str, XmlElement<'a>> = node_states(self.context.status).map(|el| (el.id(), el)).collect();
+        let states: BTreeMap<&str, XmlElement<'a>> =
+            node_states(self.context.status).map(|element| (element.id(), element)).collect();
         for layout in self.context.bundles {
-            for (number, replica) in (0_u32..).zip(&layout.replicas) {
-                let Some(host) = self.container_host(histories, layout, number) else { continue };
-                for el in lrm_resources(states.get(replica.inner_node.as_str()).copied()) {
-                    if layout.runs_inside(self.resolve_id(el.id()).primitive_id) {
-                        histories.push(self.read_resource_history(el, host, Some(number)));
+            for (replica_number, replica) in (0_u32..).zip(&layout.replicas) {
+                let Some(host) = self.container_host_index(histories, layout, replica_number) else { continue };
+                for element in lrm_resources(states.get(replica.bundle_node_name.as_str()).copied()) {
+                    if layout.is_inner_primitive(self.resolve_id(element.id()).primitive_id) {
+                        histories.push(self.read_resource_history(element, host, Some(replica_number)));
                     }
                 }
             }
         }
     }
 
-    /// If this is the history of the resource inside a removed replica, the number of that replica.
-    pub(crate) fn removed_replica(&self, el: XmlElement<'a>, node: &ImportedNode<'a>) -> Option<u32> {
+    /// Handles an operation history on a bundle node that is no longer configured. Returns the replica number from that
+    /// node's name (`BUNDLE-N`), or `None` for any other history.
+    pub(crate) fn removed_replica_number(&self, element: XmlElement<'a>, node: &ImportedNode<'a>) -> Option<u32> {
         if node.is_configured {
             return None;
         }
-        let primitive_id = self.resolve_id(el.id()).primitive_id;
-        let layout = self.context.bundles.iter().find(|layout| layout.runs_inside(primitive_id))?;
+        let primitive_id = self.resolve_id(element.id()).primitive_id;
+        let layout = self.context.bundles.iter().find(|layout| layout.is_inner_primitive(primitive_id))?;
         let name = self.context.facts[node.facts_index].name;
         name.strip_prefix(layout.id.as_str())?.strip_prefix('-')?.parse().ok()
     }
 
     /// Whether this resource runs inside the containers of a bundle.
     pub(crate) fn is_in_container(&self, primitive_id: &str) -> bool {
-        self.context.bundles.iter().any(|layout| layout.runs_inside(primitive_id))
+        self.context.bundles.iter().any(|layout| layout.is_inner_primitive(primitive_id))
     }
 
-    /// Whether the connection of a remote node runs and, for a guest, also its container.
+    /// Whether the connection of a remote node runs and, for a Pacemaker guest node, also its container.
     pub(crate) fn is_connected(&self, histories: &[ResourceHistory<'a>], node: &ImportedNode<'a>) -> bool {
         let name = self.context.facts[node.facts_index].name;
         let container = self.spec.resources.get(name).and_then(|connection| connection.inside.as_ref());
         is_running(histories, name) && container.is_none_or(|container| is_running(histories, container.as_str()))
     }
 
-    /// The node on which the container of a replica runs, according to the histories.
-    fn container_host(&self, histories: &[ResourceHistory<'a>], layout: &BundleLayout, number: u32) -> Option<usize> {
+    /// The index of the node that runs the container of a bundle replica, according to the operation histories.
+    fn container_host_index(
+        &self,
+        histories: &[ResourceHistory<'a>],
+        layout: &BundleLayout,
+        replica_number: u32,
+    ) -> Option<usize> {
         let container = layout.part_id(BundlePart::Container)?;
         let history = histories.iter().find(|history| {
-            history.instance_number == Some(number)
+            history.instance_number == Some(replica_number)
                 && history.primitive_id == container.as_str()
                 && history.summary.role.is_some()
         })?;

@@ -1,4 +1,5 @@
-//! Converts histories to claims for the instances that run, and to probes for those that are stopped.
+//! Converts Pacemaker's operation histories to claims for the instances that run, and to probes for those that are
+//! stopped.
 
 use super::history::{HistoryFailure, ParameterChange};
 use super::primitive_index::ConfiguredPrimitive;
@@ -36,11 +37,12 @@ impl<'a> StatusReader<'_, 'a> {
             let claim = self.build_claim(history, role);
             self.state.claims.insert(key, claim);
         }
-        // There are many probes, and a map is built fastest from sorted ones. If a key occurs more than once, the last
-        // probe counts.
-        let ranks = self.node_ranks_by_name();
-        probes
-            .sort_by_cached_key(|(primitive_index, history)| primitive_index * ranks.len() + ranks[history.node_index]);
+        // Sort the probes by resource and node first, because a `BTreeMap` is built fastest from sorted entries. If a
+        // key occurs more than once, the last probe wins.
+        let node_positions = self.node_positions_by_name();
+        probes.sort_by_cached_key(|(primitive_index, history)| {
+            primitive_index * node_positions.len() + node_positions[history.node_index]
+        });
         self.state.probes =
             probes.into_iter().map(|(primitive_index, history)| self.stopped_probe(primitive_index, history)).collect();
         for (index, migration) in migrations {
@@ -51,16 +53,17 @@ impl<'a> StatusReader<'_, 'a> {
     }
 
     /// For each node, its position among all nodes sorted by name.
-    fn node_ranks_by_name(&self) -> Vec<usize> {
-        let mut ranks = Vec::new();
-        for (node, _) in &self.identities {
-            ranks.push(self.identities.iter().filter(|(other, _)| other < node).count());
+    fn node_positions_by_name(&self) -> Vec<usize> {
+        let mut node_positions = Vec::new();
+        for (node, _) in &self.node_identities {
+            node_positions.push(self.node_identities.iter().filter(|(other, _)| other < node).count());
         }
-        ranks
+        node_positions
     }
 
-    /// Gives the claims their epochs, in the order in which the histories name them. If a node reports a migration, the
-    /// other node's claim comes before its own.
+    /// Assigns each claim its epoch, an increasing number that says which claim is older. The claims are numbered in
+    /// the order of the operation histories. If a node's history reports a migration, the claim of the peer node is
+    /// numbered first.
     fn assign_epochs(&mut self, histories: &[ResourceHistory<'a>]) {
         let mut epochs: BTreeMap<ClaimKey, Epoch> = BTreeMap::new();
         for history in histories.iter().filter(|history| history.summary.role.is_some()) {
@@ -68,8 +71,8 @@ impl<'a> StatusReader<'_, 'a> {
             let peer_key =
                 history.summary.migration.map(|migration| ClaimKey { node: migration.peer.into(), ..own_key.clone() });
             for key in peer_key.into_iter().chain([own_key]).filter(|key| self.state.claims.contains_key(key)) {
-                let next = Epoch(epochs.len() as u64 + 1);
-                epochs.entry(key).or_insert(next);
+                let next_epoch = Epoch(epochs.len() as u64 + 1);
+                epochs.entry(key).or_insert(next_epoch);
             }
         }
         let numbered_count = epochs.len() as u64;
@@ -96,8 +99,9 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    /// The number of a copy. A unique copy keeps its own number. Otherwise there is one number per node, the same for
-    /// all members of a group.
+    /// The replica number for a history, or `None` if the resource is not cloned. A replica of a globally unique clone
+    /// keeps the number from the CIB. In an anonymous clone, all members of a cloned group get the same number on one
+    /// node.
     fn instance_number(
         &self,
         history: &ResourceHistory<'a>,
@@ -113,7 +117,7 @@ impl<'a> StatusReader<'_, 'a> {
     /// The probe for a resource that does not run on a node.
     fn stopped_probe(&self, primitive_index: usize, history: &ResourceHistory<'a>) -> (ProbeKey, Probe) {
         let configured = &self.primitives[primitive_index];
-        let (node, incarnation) = &self.identities[history.node_index];
+        let (node, incarnation) = &self.node_identities[history.node_index];
         let probe_key = ProbeKey { resource: configured.id.clone(), node: node.clone() };
         let reading = if history.summary.not_installed { MonitorResult::NotInstalled } else { MonitorResult::Stopped };
         let probe = Probe {
@@ -138,11 +142,11 @@ impl<'a> StatusReader<'_, 'a> {
             role
         };
         let is_unmanaged = history.primitive_index.is_some() && self.is_unmanaged(configured, history.node_index);
-        let is_outdated = summary.outdated == Some(ParameterChange::Restart) || self.has_other_agent(history);
+        let is_outdated = summary.parameter_change == Some(ParameterChange::Restart) || self.has_other_agent(history);
         let definition = match configured.map(|configured| configured.digest) {
-            Some(digest) if is_outdated => self.define_outdated(digest),
+            Some(digest) if is_outdated => self.store_outdated_definition(digest),
             Some(digest) => digest,
-            None => self.define_orphan(history),
+            None => self.store_orphan_definition(history),
         };
 
         let epoch = Epoch(self.state.last_epoch.0 + 1);
@@ -153,18 +157,18 @@ impl<'a> StatusReader<'_, 'a> {
             _ if must_demote => Phase::Demoting,
             Some(ActionKind::Start) => Phase::Starting,
             Some(ActionKind::Promote) => Phase::Promoting,
-            Some(_) | None if summary.outdated == Some(ParameterChange::Reload) => Phase::Reloading,
+            Some(_) | None if summary.parameter_change == Some(ParameterChange::Reload) => Phase::Reloading,
             Some(_) | None => Phase::Running,
         };
         let failure = match summary.failure {
-            // The demotion already is the consequence of this failure.
+            // With `on-fail=demote`, the phase `Demoting` already handles the failure, so the claim does not record it.
             Some(_) if must_demote => None,
             // A failure of an unmanaged resource has no consequence, unless it blocks the resource or fences the node.
             Some(failure) if is_unmanaged && !matches!(failure.on_fail, OnFail::Block | OnFail::Fence) => None,
             failure => failure.map(claim_failure),
         };
         Claim {
-            incarnation: self.identities[history.node_index].1.clone(),
+            incarnation: self.node_identities[history.node_index].1.clone(),
             epoch,
             definition,
             phase,
@@ -174,7 +178,7 @@ impl<'a> StatusReader<'_, 'a> {
             since_ms: seconds_to_ms(summary.changed_at),
             after: Vec::new(),
             found_by_probe: false,
-            failure: self.orphan_block(history).or(failure),
+            failure: self.orphan_blocking_failure(history).or(failure),
         }
     }
 
@@ -183,8 +187,9 @@ impl<'a> StatusReader<'_, 'a> {
         self.context.options.bool_or(&["stop-removed-resources", "stop-orphan-resources"], true)
     }
 
-    /// A resource that is not configured any more, but may not be stopped either, counts as blocked.
-    fn orphan_block(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
+    /// Returns a blocking failure for an orphan (a running resource that is no longer configured) if the cluster
+    /// options forbid stopping orphans.
+    fn orphan_blocking_failure(&self, history: &ResourceHistory<'a>) -> Option<ClaimFailure> {
         if history.primitive_index.is_some() || self.stops_orphans() {
             return None;
         }
@@ -198,34 +203,35 @@ impl<'a> StatusReader<'_, 'a> {
         })
     }
 
-    /// Whether it was started by another agent than the configured one.
+    /// Whether the operation history records a different resource agent than the configured one.
     fn has_other_agent(&self, history: &ResourceHistory<'_>) -> bool {
         let Some(primitive) = self.context.services.primitives.get(history.primitive_id) else { return false };
         if primitive.is_bundle_part() {
             return false;
         }
-        let Some(class) = history.el.attr("class") else { return false };
-        let Some(agent_type) = history.el.attr("type") else { return false };
+        let Some(class) = history.element.attr("class") else { return false };
+        let Some(agent_type) = history.element.attr("type") else { return false };
         class != primitive.class
             || agent_type != primitive.agent_type
-            || history.el.attr("provider") != primitive.provider
+            || history.element.attr("provider") != primitive.provider
     }
 
-    /// A definition for an instance that runs with other parameters than the configured ones. Only their digest is
-    /// known.
-    fn define_outdated(&mut self, current: Digest) -> Digest {
-        let Some(mut definition) = self.state.definitions.get(&current).map(|stored| InstanceDefinition::clone(stored))
+    /// Stores a definition for an instance that was started with outdated parameters, and returns its digest. The CIB
+    /// has only a hash of the old parameters. So a dummy parameter makes the definition differ from the current one.
+    fn store_outdated_definition(&mut self, current_digest: Digest) -> Digest {
+        let Some(mut definition) =
+            self.state.definitions.get(&current_digest).map(|stored| InstanceDefinition::clone(stored))
         else {
-            return current;
+            return current_digest;
         };
         definition.resource.params.insert("unknown".into(), "other parameters than the configured ones".into());
         self.state.store_definition(definition)
     }
 
-    /// A definition for a running resource that is not configured any more.
-    fn define_orphan(&mut self, history: &ResourceHistory<'a>) -> Digest {
-        let class = history.el.attr("class").unwrap_or("ocf");
-        let agent = agent_ref(class, history.el.attr("provider"), history.el.attr("type").unwrap_or(""));
+    /// Stores a definition for an orphan (a running resource that is no longer configured), and returns its digest.
+    fn store_orphan_definition(&mut self, history: &ResourceHistory<'a>) -> Digest {
+        let class = history.element.attr("class").unwrap_or("ocf");
+        let agent = agent_ref(class, history.element.attr("provider"), history.element.attr("type").unwrap_or(""));
         let resource = Resource {
             operations: crate::config::operations::to_spec_operations(&[], self.context.fencing_enabled),
             failure: FailurePolicy { threshold: INFINITE_FAILURES, timeout: Duration::ZERO },
@@ -252,32 +258,33 @@ fn claim_failure(failure: HistoryFailure) -> ClaimFailure {
     }
 }
 
-/// Assigns numbers to the copies of anonymous clones.
+/// Assigns numbers to the replicas of anonymous clones.
 #[derive(Default)]
 struct InstanceNumbering<'a> {
-    /// The key is the clone, the node, and how many copies of the same member the node had before.
-    assigned: BTreeMap<(&'a str, usize, usize), u32>,
-    /// The numbers that each clone has in use.
-    used: BTreeMap<&'a str, BTreeSet<u32>>,
-    /// How many copies of a member were seen on a node.
-    occurrences: BTreeMap<(&'a str, usize), usize>,
+    /// The replica numbers assigned so far. The key is the clone id, the node index, and the position among the clone's
+    /// replicas on that node.
+    assigned_numbers: BTreeMap<(&'a str, usize, usize), u32>,
+    /// The replica numbers in use, by clone id.
+    used_numbers: BTreeMap<&'a str, BTreeSet<u32>>,
+    /// How many replicas were seen so far, by primitive id and node index.
+    replica_counts: BTreeMap<(&'a str, usize), usize>,
 }
 
 impl<'a> InstanceNumbering<'a> {
     fn number_for(&mut self, clone: &'a str, member: &'a str, node: usize, recorded_number: Option<u32>) -> u32 {
-        let nth = self.occurrences.entry((member, node)).or_default();
-        let slot = (clone, node, *nth);
-        *nth += 1;
-        if let Some(number) = self.assigned.get(&slot) {
+        let position_on_node = self.replica_counts.entry((member, node)).or_default();
+        let slot = (clone, node, *position_on_node);
+        *position_on_node += 1;
+        if let Some(number) = self.assigned_numbers.get(&slot) {
             return *number;
         }
-        let used = self.used.entry(clone).or_default();
-        let number = match recorded_number.filter(|number| !used.contains(number)) {
+        let used_numbers = self.used_numbers.entry(clone).or_default();
+        let number = match recorded_number.filter(|number| !used_numbers.contains(number)) {
             Some(number) => number,
-            None => (0..).find(|number| !used.contains(number)).unwrap_or(0),
+            None => (0..).find(|number| !used_numbers.contains(number)).unwrap_or(0),
         };
-        used.insert(number);
-        self.assigned.insert(slot, number);
+        used_numbers.insert(number);
+        self.assigned_numbers.insert(slot, number);
         number
     }
 }

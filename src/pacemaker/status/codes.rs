@@ -1,4 +1,4 @@
-//! The numbers with which a history records the result of an operation.
+//! The numeric codes with which an `lrm_rsc_op` entry records the result of an operation.
 
 /// Exit codes of resource agents, in the attribute `rc-code` (OCF 1.1, "Exit Status Codes").
 pub(crate) mod ocf {
@@ -25,9 +25,9 @@ pub(crate) enum OpStatus {
     TimedOut,
     NotSupported,
     Error,
-    /// Do not retry on this node.
+    /// The execution failed, and must not be retried on this node.
     ErrorHard,
-    /// Do not retry on any node.
+    /// The execution failed, and must not be retried on any node.
     ErrorFatal,
     NotInstalled,
     /// Any other reason why the agent did not run.

@@ -1,10 +1,10 @@
-//! Reads the history of one resource on one node: whether it runs there, in which role, and what failed.
+//! Reads the operation history of one resource on one node: whether it runs there, in which role, and what failed.
 //!
 //! Input: an `lrm_resource` with its `lrm_rsc_op` entries, and the configured operations. Output: a [`HistorySummary`].
 //!
 //! Semantics as in Pacemaker Explained, "Action history", and Pacemaker Administration, "agents": the entries are read
 //! in the order of their calls. An unexpected result is a failure, and `on-fail` decides its consequence. A later
-//! success ends some failures.
+//! successful operation clears some kinds of failure.
 //!
 //! Deliberately absent: other nodes. `migrations` combines what both sides of a migration report.
 
@@ -16,33 +16,35 @@ use hafen_model::{ActionKind, ExecStatus, OnFail, Role};
 use hafen_state::FailureKind;
 use std::collections::BTreeMap;
 
-/// The result of reading a history.
+/// The state of one resource on one node, derived from its operation history (`lrm_resource`).
 #[derive(Debug, Clone)]
 pub(crate) struct HistorySummary<'a> {
-    /// `None` if the resource is stopped.
+    /// The role in which the resource runs on this node. `None` if it is stopped.
     pub role: Option<Role>,
-    /// The history says at least something about the resource.
+    /// Whether the history shows the state of the resource at all. If not, the resource still needs a probe.
     pub is_known: bool,
     pub pending_action: Option<ActionKind>,
-    /// A failure that no later success has ended, with its consequence.
+    /// A failure that no later successful operation has cleared, with its consequence.
     pub failure: Option<HistoryFailure>,
-    /// This node may not run the resource, whatever the fail count is.
+    /// Whether a failure bans the resource from this node, regardless of the fail count.
     pub is_banned: bool,
-    /// No node may run the resource.
+    /// Whether a fatal failure bans the resource from all nodes.
     pub is_banned_everywhere: bool,
-    /// The node lacks something that the resource needs.
+    /// Whether a probe found that the agent, or software that it needs, is not installed on the node.
     pub not_installed: bool,
-    /// A failure was ignored, because `on-fail` says so.
+    /// Whether the history has a failure of an operation with `on-fail=ignore`.
     pub has_ignored_failure: bool,
-    /// Set if the newest entry that changed something is a live migration, from or to this node.
+    /// The latest live migration from or to this node. `None` if there is none, or if a later entry, such as a start,
+    /// superseded it.
     pub migration: Option<MigrationRecord<'a>>,
     pub last_result: (ActionKind, ExecStatus),
-    /// When it started or last changed its state, in seconds since 1970.
+    /// When the resource started or last changed its state, in seconds since 1970.
     pub changed_at: i64,
-    /// The history contains more than probes.
+    /// Whether the history contains an operation other than a probe.
     pub has_non_probe_entry: bool,
-    /// The resource runs with other parameters than the configured ones.
-    pub outdated: Option<ParameterChange>,
+    /// Whether the running resource needs a restart or a reload to get the configured parameters. `None` if its
+    /// parameters are up to date.
+    pub parameter_change: Option<ParameterChange>,
 }
 
 /// What is necessary to apply changed parameters.
@@ -69,7 +71,7 @@ pub(crate) struct MigrationRecord<'a> {
     pub timestamp: i64,
 }
 
-/// How one node's half of a migration went.
+/// The result of one node's part of a live migration: its `migrate_to` or its `migrate_from`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum MigrationStatus {
     Pending,
@@ -77,27 +79,27 @@ pub(crate) enum MigrationStatus {
     Failed,
 }
 
-/// Facts from outside the history that decide how to read it.
+/// The configuration that is needed to interpret an operation history.
 #[derive(Clone, Copy)]
 pub(crate) struct HistoryContext<'c> {
-    pub ops: &'c [CibOperation],
+    pub operations: &'c [CibOperation],
     pub fencing_enabled: bool,
     pub is_promotable: bool,
     pub is_fence_device: bool,
-    /// A restart of the container around the resource, or fencing the node that the connection leads to, resolves a
-    /// failure.
+    /// Whether the resource runs in a container or is a remote connection. Its failure is then recovered by restarting
+    /// the container or by fencing the remote node.
     pub recovers_via_container: bool,
-    /// The resource is unmanaged: if a check finds it stopped, that is no failure.
+    /// Whether the resource is unmanaged. If a monitor finds an unmanaged resource stopped, that is no failure.
     pub is_unmanaged: bool,
-    /// The parameters with which it would start now, or `None` to skip the comparison.
+    /// The configured parameters of the resource, to detect changes since its start. `None` skips that check.
     pub params: Option<&'c BTreeMap<&'c str, &'c str>>,
-    /// Failures at or before this second have expired.
-    pub expired_until: Option<i64>,
+    /// The cutoff of `failure-timeout`, in seconds since 1970. Failures at or before this time have expired.
+    pub failure_expiry_cutoff: Option<i64>,
 }
 
 /// One `lrm_rsc_op` entry of a history.
 struct LrmOperation<'a> {
-    el: XmlElement<'a>,
+    element: XmlElement<'a>,
     action: ActionKind,
     interval_ms: u64,
     call_id: i64,
@@ -130,14 +132,14 @@ impl LrmOperation<'_> {
 
     /// The name of the operation in the CIB.
     fn name(&self) -> &str {
-        self.el.attr("operation").unwrap_or("")
+        self.element.attr("operation").unwrap_or("")
     }
 
     /// The configured operation with the same name and interval. The settings of a recurring monitor therefore do not
     /// apply to a probe.
     fn configured_op<'c>(&self, context: &HistoryContext<'c>) -> Option<&'c CibOperation> {
         let name = self.name();
-        context.ops.iter().find(|op| op.name == name && op.interval_ms == self.interval_ms)
+        context.operations.iter().find(|op| op.name == name && op.interval_ms == self.interval_ms)
     }
 
     /// Whether the operation would fail again on this node.
@@ -152,16 +154,16 @@ fn parse_or_default<T: std::str::FromStr + Default>(text: Option<&str>) -> T {
     text.and_then(|text| text.trim_ascii().parse().ok()).unwrap_or_default()
 }
 
-/// The exit status in a key of the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
+/// Extracts the expected exit code from a `transition-key`, which has the form `ACTION:GRAPH:EXPECTED_RC:UUID`.
 fn parse_expected_rc(key: &str) -> Option<i32> {
     let mut colons = key.bytes().enumerate().filter(|(_, byte)| *byte == b':').map(|(index, _)| index);
     key[colons.nth(1)? + 1..colons.next()?].parse().ok()
 }
 
-/// Reads an entry. Returns `None` if its operation does not affect the state of the resource.
-fn read_entry(el: XmlElement<'_>) -> Option<LrmOperation<'_>> {
-    let interval_ms = parse_or_default(el.attr("interval"));
-    let action = match el.attr("operation")? {
+/// Reads an `lrm_rsc_op` entry. Returns `None` if its operation does not affect the state of the resource.
+fn read_entry(element: XmlElement<'_>) -> Option<LrmOperation<'_>> {
+    let interval_ms = parse_or_default(element.attr("interval"));
+    let action = match element.attr("operation")? {
         "monitor" if interval_ms == 0 => ActionKind::Probe,
         "monitor" | "asyncmon" => ActionKind::Monitor,
         "start" => ActionKind::Start,
@@ -172,19 +174,19 @@ fn read_entry(el: XmlElement<'_>) -> Option<LrmOperation<'_>> {
         "migrate_from" => ActionKind::MigrateFrom,
         _ => return None,
     };
-    let call_id = parse_or_default(el.attr("call-id"));
-    let timestamp = parse_or_default(el.attr("last-rc-change"));
-    let op_status = OpStatus::from_code(parse_or_default(el.attr("op-status")));
-    let rc = parse_or_default(el.attr("rc-code"));
-    let expected_rc = el.attr("transition-key").and_then(parse_expected_rc);
-    Some(LrmOperation { el, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
+    let call_id = parse_or_default(element.attr("call-id"));
+    let timestamp = parse_or_default(element.attr("last-rc-change"));
+    let op_status = OpStatus::from_code(parse_or_default(element.attr("op-status")));
+    let rc = parse_or_default(element.attr("rc-code"));
+    let expected_rc = element.attr("transition-key").and_then(parse_expected_rc);
+    Some(LrmOperation { element, action, interval_ms, call_id, op_status, rc, expected_rc, timestamp })
 }
 
 /// The entries of a history, oldest first.
 fn read_entries<'a>(resource: XmlElement<'a>) -> Vec<LrmOperation<'a>> {
     let mut entries: Vec<LrmOperation<'a>> = resource.children_named("lrm_rsc_op").filter_map(read_entry).collect();
-    // A pending operation was requested last. A repeated operation keeps its number, and the entry of its last failure
-    // has the same number, so the time decides.
+    // Sort by call id. A pending operation has a negative call id, and is the newest. A recurring operation and the
+    // entry of its last failure share one call id, so the timestamp breaks ties.
     entries.sort_by_key(|entry| (if entry.call_id < 0 { i64::MAX } else { entry.call_id }, entry.timestamp));
     entries
 }
@@ -203,25 +205,26 @@ pub(crate) fn read_history<'a>(resource: XmlElement<'a>, context: &HistoryContex
         last_result: (ActionKind::Probe, ExecStatus::Exited(ocf::SUCCESS)),
         changed_at: 0,
         has_non_probe_entry: false,
-        outdated: None,
+        parameter_change: None,
     };
     let entries = read_entries(resource);
     for entry in &entries {
         summary.apply_entry(entry, context);
     }
     if summary.role.is_some() {
-        summary.outdated = detect_param_change(&entries, context);
+        summary.parameter_change = detect_param_change(&entries, context);
     }
     summary
 }
 
-/// Compares the parameters that were used with the configured ones, by their digest (Pacemaker Explained, `op-digest`).
+/// Compares the parameters that the resource was started with with the configured ones, by their digest (Pacemaker
+/// Explained, `op-digest`).
 fn detect_param_change(entries: &[LrmOperation<'_>], context: &HistoryContext<'_>) -> Option<ParameterChange> {
     let params = context.params?;
-    let last_start =
+    let last_start_index =
         entries.iter().rposition(|entry| entry.is_start() && entry.op_status != OpStatus::Cancelled).unwrap_or(0);
     let mut change = None;
-    for entry in &entries[last_start..] {
+    for entry in &entries[last_start_index..] {
         let has_digest = entry.is_start() || matches!(entry.action, ActionKind::Probe | ActionKind::Promote);
         if !has_digest {
             continue;
@@ -246,36 +249,36 @@ fn param_change_since(
     for (name, value) in op_params.into_iter().flatten() {
         params.insert(name, value);
     }
-    if digest_matches(entry.el.attr("op-digest"), &params, |_| true) {
+    if digest_matches(entry.element.attr("op-digest"), &params, |_| true) {
         return None;
     }
 
     // Secret parameters are masked in the CIB and cannot be compared. Parameters that the fencer itself reads are not
     // passed to the fence agent.
-    let secret_names: Vec<&str> = entry.el.attr("op-secure-params").unwrap_or("").split_whitespace().collect();
+    let secret_names: Vec<&str> = entry.element.attr("op-secure-params").unwrap_or("").split_whitespace().collect();
     let has_masked_secret = secret_names.iter().any(|name| params.get(name).is_some_and(|value| is_masked(value)));
     let is_public = |name: &str| {
         let is_fencer_param = context.is_fence_device && name.starts_with(FENCER_PARAM_PREFIX);
         !is_fencer_param && !secret_names.contains(&name)
     };
-    if has_masked_secret && digest_matches(entry.el.attr("op-secure-digest"), &params, is_public) {
+    if has_masked_secret && digest_matches(entry.element.attr("op-secure-digest"), &params, is_public) {
         return None;
     }
 
     // A parameter that only this operation gets cannot be reloaded.
-    let restart_names: Vec<&str> = entry.el.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
+    let restart_names: Vec<&str> = entry.element.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
     let forces_restart =
         |name: &str| op_params.is_some_and(|params| params.contains_key(name)) || restart_names.contains(&name);
     let can_reload = entry.op_status != OpStatus::Pending
-        && digest_matches(entry.el.attr("op-restart-digest"), &params, forces_restart);
+        && digest_matches(entry.element.attr("op-restart-digest"), &params, forces_restart);
     Some(if can_reload { ParameterChange::Reload } else { ParameterChange::Restart })
 }
 
-/// Whether a digest was recorded, and is that of the parameters whose names `is_included` accepts.
+/// Whether `recorded` equals the digest of `params`. Only the parameters whose name passes `is_included` are hashed.
 fn digest_matches(recorded: Option<&str>, params: &BTreeMap<&str, &str>, is_included: impl Fn(&str) -> bool) -> bool {
     let Some(recorded) = recorded else { return false };
-    let included = params.iter().filter(|(name, _)| is_included(name));
-    recorded == params_digest(included.map(|(name, value)| (*name, *value)))
+    let included_params = params.iter().filter(|(name, _)| is_included(name));
+    recorded == params_digest(included_params.map(|(name, value)| (*name, *value)))
 }
 
 /// Whether the CIB shows asterisks instead of the value.
@@ -307,7 +310,7 @@ fn params_digest<'p>(params: impl Iterator<Item = (&'p str, &'p str)>) -> String
 }
 
 impl<'a> HistorySummary<'a> {
-    /// Whether something failed that must appear in the records.
+    /// Whether the history has a failure or a ban that must be stored in the state's failure records (`OpRecord`).
     pub fn has_failure_to_record(&self) -> bool {
         self.is_banned || self.is_banned_everywhere || self.failure.is_some()
     }
@@ -325,13 +328,13 @@ impl<'a> HistorySummary<'a> {
             if entry.op_status == OpStatus::TimedOut { ExecStatus::TimedOut } else { ExecStatus::Exited(entry.rc) };
         self.last_result = (entry.action, exec_status);
         let rc = entry.effective_rc();
-        let seen_stopped = context.is_unmanaged && rc == ocf::NOT_RUNNING;
-        // An error is a failure even if it was expected.
+        let is_unmanaged_and_stopped = context.is_unmanaged && rc == ocf::NOT_RUNNING;
+        // An execution error or an error exit code is a failure, even if it equals the expected exit code.
         let is_error = !entry.was_executed() || !matches!(rc, ocf::SUCCESS | ocf::NOT_RUNNING | ocf::RUNNING_PROMOTED);
-        if !is_error && (rc == expected_rc || seen_stopped || is_probe) {
+        if !is_error && (rc == expected_rc || is_unmanaged_and_stopped || is_probe) {
             return self.apply_success(entry, rc);
         }
-        if context.expired_until.is_some_and(|until| entry.timestamp <= until) {
+        if context.failure_expiry_cutoff.is_some_and(|until| entry.timestamp <= until) {
             self.is_known = true;
             return;
         }
@@ -369,7 +372,7 @@ impl<'a> HistorySummary<'a> {
     /// Records a `migrate_to` or `migrate_from` entry.
     fn record_migration(&mut self, entry: &LrmOperation<'a>, status: MigrationStatus) {
         let is_outgoing = entry.action == ActionKind::MigrateTo;
-        let peer = entry.el.attr(if is_outgoing { "migrate_target" } else { "migrate_source" });
+        let peer = entry.element.attr(if is_outgoing { "migrate_target" } else { "migrate_source" });
         self.migration = peer.map(|peer| MigrationRecord { peer, is_outgoing, status, timestamp: entry.timestamp });
     }
 
@@ -378,7 +381,8 @@ impl<'a> HistorySummary<'a> {
         self.pending_action = None;
         let mut clears_failure = false;
         match entry.action {
-            // Whatever the action was: the resource does not run, and that is no failure.
+            // The exit code says that the resource is stopped, and the caller accepted that as success. The kind of
+            // action does not matter.
             _ if rc == ocf::NOT_RUNNING => {
                 self.role = None;
                 self.migration = None;
@@ -421,11 +425,11 @@ impl<'a> HistorySummary<'a> {
         if !matches!(entry.action, ActionKind::Monitor) {
             self.changed_at = entry.timestamp;
         }
-        let is_sticky_failure = self.failure.is_some_and(|failure| match failure.on_fail {
+        let failure_outlasts_success = self.failure.is_some_and(|failure| match failure.on_fail {
             OnFail::Stop | OnFail::Standby | OnFail::Fence | OnFail::Move => true,
             OnFail::Restart | OnFail::Ignore | OnFail::Block | OnFail::Demote => false,
         });
-        if clears_failure && !is_sticky_failure {
+        if clears_failure && !failure_outlasts_success {
             self.failure = None;
         }
     }
@@ -462,7 +466,7 @@ impl<'a> HistorySummary<'a> {
             self.is_banned = true;
         }
         let failure = HistoryFailure { action: entry.action, kind, on_fail, rc, timestamp: entry.timestamp };
-        if self.failure.is_none_or(|previous| severity(previous.on_fail) <= severity(on_fail)) {
+        if self.failure.is_none_or(|previous| on_fail_severity(previous.on_fail) <= on_fail_severity(on_fail)) {
             self.failure = Some(failure);
         }
         self.changed_at = entry.timestamp;
@@ -470,7 +474,7 @@ impl<'a> HistorySummary<'a> {
 }
 
 /// Ranks the consequences of failures. Of several failures, the one with the strongest consequence counts.
-pub(crate) fn severity(on_fail: OnFail) -> u8 {
+pub(crate) fn on_fail_severity(on_fail: OnFail) -> u8 {
     match on_fail {
         OnFail::Ignore => 0,
         OnFail::Demote => 1,

@@ -1,10 +1,10 @@
 //! Live migrations, as both of their nodes report them.
 //!
-//! Input: the histories of both nodes, and the claims made from each. Output: migrations that are under way, stops that
-//! are still due on the source, and instances that may run on the other node. See Pacemaker Explained, "Migrating
-//! Resources".
+//! Input: the operation histories of the source and target nodes, and the claims derived from them. Output: updated
+//! claims. They show a migration in progress, a stop that is still due on the source, or an instance that may already
+//! run on the target. See Pacemaker Explained, "Migrating Resources".
 //!
-//! Deliberately absent: clones, because their copies are never migrated.
+//! Deliberately absent: clones, because their replicas are never migrated.
 
 use super::history::{MigrationRecord, MigrationStatus};
 use super::{ResourceHistory, StatusReader, incarnation};
@@ -16,10 +16,10 @@ impl<'a> StatusReader<'_, 'a> {
     pub(crate) fn merge_migration(
         &mut self,
         histories: &[ResourceHistory<'a>],
-        index: usize,
+        history_index: usize,
         migration: MigrationRecord<'a>,
     ) {
-        let history = &histories[index];
+        let history = &histories[history_index];
         if !migration.is_outgoing || self.is_cloned(history.primitive_id) {
             return;
         }
@@ -27,42 +27,46 @@ impl<'a> StatusReader<'_, 'a> {
             other.primitive_id == history.primitive_id && self.node_name(other.node_index) == migration.peer
         });
         let source_key = self.claim_key(history.primitive_id, None, history.node_index);
-        let target_key = ClaimKey { instance: source_key.instance.clone(), node: NodeId::new(migration.peer) };
-        let is_target_online =
-            self.state.nodes.get(&target_key.node).is_some_and(|node| node.membership == Membership::Online);
-        let is_target_newer = peer_history.is_some_and(|peer| {
+        let destination_key = ClaimKey { instance: source_key.instance.clone(), node: NodeId::new(migration.peer) };
+        let is_destination_online =
+            self.state.nodes.get(&destination_key.node).is_some_and(|node| node.membership == Membership::Online);
+        let has_destination_newer_entry = peer_history.is_some_and(|peer| {
             if migration.timestamp > 0 && peer.summary.changed_at > 0 {
                 peer.summary.changed_at > migration.timestamp
             } else {
                 peer.summary.has_non_probe_entry
             }
         });
-        let arrival = peer_history.filter(|peer| peer.summary.role.is_some()).and_then(|peer| peer.summary.migration);
-        let arrival = arrival.filter(|arrival| !arrival.is_outgoing);
+        let incoming_migration =
+            peer_history.filter(|peer| peer.summary.role.is_some()).and_then(|peer| peer.summary.migration);
+        let incoming_migration = incoming_migration.filter(|incoming_migration| !incoming_migration.is_outgoing);
         let is_stopped_on_source = history.summary.role.is_none();
         if is_stopped_on_source {
-            // If the target has no history of the resource, somebody has cleaned it up, and a probe will find out
-            // whether it runs there.
-            if is_target_online && !is_target_newer && peer_history.is_some() {
-                self.ensure_claim(history, &target_key, Phase::Running);
+            // The resource is stopped on the source node, so it may run on the destination. If the destination has no
+            // history for the resource, an operator has cleaned it up, and a probe will find out whether it runs there.
+            if is_destination_online && !has_destination_newer_entry && peer_history.is_some() {
+                self.ensure_claim(history, &destination_key, Phase::Running);
             }
             return;
         }
-        match arrival.map(|arrival| arrival.status) {
+        match incoming_migration.map(|incoming_migration| incoming_migration.status) {
             Some(MigrationStatus::Failed) => self.fail_migration(&source_key, ActionKind::MigrateTo),
-            // The instance has arrived. Only the stop on this node is still due.
+            // `migrate_from` succeeded on the destination. Only the stop on the source node is still due.
             Some(MigrationStatus::Succeeded) => self.set_phase(&source_key, Phase::Stopping),
-            None if is_target_newer || !is_target_online => self.fail_migration(&source_key, ActionKind::MigrateTo),
+            None if has_destination_newer_entry || !is_destination_online => {
+                self.fail_migration(&source_key, ActionKind::MigrateTo)
+            }
             None if peer_history.is_none() => {}
-            // It is unknown how far the migration got.
+            // `migrate_to` failed and the destination recorded no `migrate_from`, so the instance may run on either
+            // node.
             None if migration.status == MigrationStatus::Failed => {
-                self.ensure_claim(history, &target_key, Phase::Running);
-                self.fail_migration(&target_key, ActionKind::MigrateFrom);
+                self.ensure_claim(history, &destination_key, Phase::Running);
+                self.fail_migration(&destination_key, ActionKind::MigrateFrom);
             }
             // The migration is still under way.
             Some(MigrationStatus::Pending) | None => {
                 self.set_phase(&source_key, Phase::MigratingTo);
-                self.ensure_claim(history, &target_key, Phase::MigratingFrom);
+                self.ensure_claim(history, &destination_key, Phase::MigratingFrom);
             }
         }
     }
@@ -86,7 +90,8 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    /// Makes sure that a node has a claim for an instance that only the other node reports.
+    /// Sets the phase of the migration destination's claim. If that claim does not exist, creates it from the source
+    /// node's history.
     fn ensure_claim(&mut self, history: &ResourceHistory<'a>, key: &ClaimKey, phase: Phase) {
         if !self.state.claims.contains_key(key) {
             let mut claim = self.build_claim(history, Role::Started);

@@ -1,10 +1,10 @@
-//! Converts the status section to a state: members, claims, records and probes.
+//! Converts the status section to a state: nodes, claims, failure records and probes.
 //!
 //! Input: nodes with their condition, definitions, and the histories. Output: a [`State`], as if hafen had managed this
 //! cluster: a running resource becomes a claim, a resource that was seen stopped becomes a probe, fail counts and their
-//! consequences become a record.
+//! consequences become a failure record (`OpRecord`).
 //!
-//! Invariants: every claim has a definition; copies on one node have one number for all members of their group.
+//! Invariants: every claim has a definition; in a cloned group, all members on one node have the same replica number.
 //!
 //! Deliberately absent: reading single histories (see `history`), and the consequences for the plan.
 
@@ -20,7 +20,7 @@ pub(crate) mod sections;
 
 use super::ImportContext;
 use super::xml::XmlElement;
-use crate::config::bundles::aliases;
+use crate::config::bundles::bundle_part_aliases;
 use crate::config::options::{NvPairs, to_owned_map};
 use crate::config::resources::CibPrimitive;
 use crate::values::seconds_to_ms;
@@ -39,7 +39,7 @@ use sections::{lrm_resources, node_states};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The log index at which everything imported counts as committed.
+/// The log index given to all imported claims and probes. An imported state has no real Raft log.
 pub(super) const IMPORT_INDEX: LogIndex = LogIndex(1);
 /// The author of the imported overrides.
 const OVERRIDE_AUTHOR: &str = "the CIB";
@@ -48,32 +48,32 @@ pub(super) struct StatusReader<'s, 'a> {
     pub spec: &'s Spec,
     pub context: &'s ImportContext<'s, 'a>,
     pub nodes: &'s mut Vec<ImportedNode<'a>>,
-    aliases: BTreeMap<&'a str, (&'a str, u32)>,
+    bundle_part_aliases: BTreeMap<&'a str, (&'a str, u32)>,
     pub state: State,
     primitives: PrimitiveIndex<'s, 'a>,
-    /// The names and incarnations of `nodes`, in the same order.
-    identities: Vec<(NodeId, Incarnation)>,
-    /// The whole cluster is in maintenance.
+    /// The id and the made-up incarnation (boot id and daemon run) of each entry of `nodes`, in the same order.
+    node_identities: Vec<(NodeId, Incarnation)>,
+    /// Whether the cluster option `maintenance-mode` is set.
     in_maintenance: bool,
 }
 
-/// A history, with the node and the resource that it belongs to.
+/// An operation history (`lrm_resource`), with the node and the resource that it belongs to.
 pub(super) struct ResourceHistory<'a> {
     pub node_index: usize,
-    /// The name of the primitive, without the number of the copy.
+    /// The name of the primitive, without the replica number (`:N`).
     pub primitive_id: &'a str,
     pub instance_number: Option<u32>,
-    /// Its position in the [`PrimitiveIndex`], or `None` if it is not configured.
+    /// The position of the primitive in the [`PrimitiveIndex`], or `None` if the primitive is not configured.
     pub primitive_index: Option<usize>,
-    pub el: XmlElement<'a>,
+    pub element: XmlElement<'a>,
     pub summary: HistorySummary<'a>,
 }
 
-/// What an id in the status section refers to.
+/// The primitive and replica that the id of an `lrm_resource` refers to.
 struct ResolvedId<'a> {
     primitive_id: &'a str,
     instance_number: Option<u32>,
-    /// `None` if the primitive is not configured.
+    /// The position of the primitive in the [`PrimitiveIndex`], or `None` if the primitive is not configured.
     primitive_index: Option<usize>,
 }
 
@@ -88,15 +88,24 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         state.store_spec_definitions(spec);
         let primitives = PrimitiveIndex::new(&spec.resources, context.services, &state);
         let names = nodes.iter().map(|node| context.facts[node.facts_index].name);
-        let identities = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
+        let node_identities = names.map(|name| (NodeId::new(name), incarnation(name))).collect();
         let in_maintenance = context.options.bool_or(&["maintenance-mode"], false);
-        Self { spec, context, nodes, aliases: aliases(context.bundles), state, primitives, identities, in_maintenance }
+        Self {
+            spec,
+            context,
+            nodes,
+            bundle_part_aliases: bundle_part_aliases(context.bundles),
+            state,
+            primitives,
+            node_identities,
+            in_maintenance,
+        }
     }
 
     pub fn read(mut self) -> State {
         let mut histories = self.read_histories();
         self.mark_unclean_nodes(&histories);
-        // An unclean node will be fenced, so failures on it need no other remedy.
+        // An unclean node will be fenced, so its failed resources only need a restart, whatever `on-fail` says.
         for history in &mut histories {
             if self.nodes[history.node_index].condition == CibNodeCondition::Unclean
                 && let Some(failure) = &mut history.summary.failure
@@ -104,7 +113,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 failure.on_fail = OnFail::Restart;
             }
         }
-        self.add_members();
+        self.add_node_states();
         self.add_overrides();
         self.add_fail_counts(&histories);
         for history in &histories {
@@ -127,7 +136,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         if let Some(index) = self.primitives.index_of(id) {
             return ResolvedId { primitive_id: id, instance_number: None, primitive_index: Some(index) };
         }
-        let Some((primitive_id, number)) = self.aliases.get(id).copied().or_else(|| split_instance_id(id)) else {
+        let Some((primitive_id, number)) = self.bundle_part_aliases.get(id).copied().or_else(|| split_instance_id(id))
+        else {
             return ResolvedId { primitive_id: id, instance_number: None, primitive_index: None };
         };
         ResolvedId {
@@ -138,28 +148,33 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     }
 
     fn read_histories(&self) -> Vec<ResourceHistory<'a>> {
-        let history_count = self.nodes.iter().flat_map(|node| lrm_resources(node.state_el)).count();
+        let history_count = self.nodes.iter().flat_map(|node| lrm_resources(node.state_element)).count();
         let mut histories = Vec::with_capacity(history_count);
         // Read the cluster nodes first: their histories show which remote nodes are connected.
         let (remote_nodes, cluster_nodes): (Vec<usize>, Vec<usize>) =
             (0..self.nodes.len()).partition(|node_index| self.nodes[*node_index].is_remote);
         for node_index in cluster_nodes.into_iter().chain(remote_nodes) {
             let node = &self.nodes[node_index];
-            // Without fencing nobody can find out what still runs on a lost node, so its resources count as gone too.
+            // Without fencing nobody can find out what still runs on a lost node, so its resources are assumed to be
+            // stopped.
             if !self.context.fencing_enabled && self.is_lost(&histories, node) {
                 continue;
             }
-            for el in lrm_resources(node.state_el) {
-                histories.push(self.read_resource_history(el, node_index, self.removed_replica(el, node)));
+            for element in lrm_resources(node.state_element) {
+                histories.push(self.read_resource_history(
+                    element,
+                    node_index,
+                    self.removed_replica_number(element, node),
+                ));
             }
         }
         self.add_container_histories(&mut histories);
         // If several nodes run a resource, the node that comes first in the status section counts as its current node.
         let status_position: BTreeMap<&str, usize> =
             node_states(self.context.status).enumerate().map(|(position, state)| (state.id(), position)).collect();
-        let ranks: Vec<Option<&usize>> =
-            self.nodes.iter().map(|node| status_position.get(node.state_el?.id())).collect();
-        histories.sort_by_key(|history| ranks[history.node_index]);
+        let node_status_positions: Vec<Option<&usize>> =
+            self.nodes.iter().map(|node| status_position.get(node.state_element?.id())).collect();
+        histories.sort_by_key(|history| node_status_positions[history.node_index]);
         histories
     }
 
@@ -172,26 +187,26 @@ impl<'s, 'a> StatusReader<'s, 'a> {
 
     pub(super) fn read_resource_history(
         &self,
-        el: XmlElement<'a>,
+        element: XmlElement<'a>,
         node_index: usize,
         replica_number: Option<u32>,
     ) -> ResourceHistory<'a> {
-        let ResolvedId { primitive_id, instance_number, primitive_index } = self.resolve_id(el.id());
+        let ResolvedId { primitive_id, instance_number, primitive_index } = self.resolve_id(element.id());
         let instance_number = replica_number.or(instance_number);
         let configured = primitive_index.map(|index| &self.primitives[index]);
         let primitive = configured.map(|configured| configured.primitive);
         let history_context = HistoryContext {
-            ops: primitive.map_or(&[], |primitive| primitive.ops.as_slice()),
+            operations: primitive.map_or(&[], |primitive| primitive.operations.as_slice()),
             fencing_enabled: self.context.fencing_enabled,
             is_promotable: configured.is_some_and(ConfiguredPrimitive::is_promotable),
             is_unmanaged: self.is_unmanaged(configured, node_index),
             recovers_via_container: configured.is_some_and(|configured| configured.recovers_via_container),
             is_fence_device: primitive.is_some_and(CibPrimitive::is_fence_device),
             params: primitive.filter(|primitive| !primitive.is_bundle_part()).map(|primitive| &primitive.params),
-            expired_until: configured.and_then(|configured| self.failures_expired_until(configured.resource)),
+            failure_expiry_cutoff: configured.and_then(|configured| self.failure_expiry_cutoff(configured.resource)),
         };
-        let summary = history::read_history(el, &history_context);
-        ResourceHistory { node_index, primitive_id, instance_number, primitive_index, el, summary }
+        let summary = history::read_history(element, &history_context);
+        ResourceHistory { node_index, primitive_id, instance_number, primitive_index, element, summary }
     }
 
     fn is_unmanaged(&self, configured: Option<&ConfiguredPrimitive<'_, '_>>, node: usize) -> bool {
@@ -200,8 +215,9 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         is_resource_unmanaged || self.nodes[node].in_maintenance || self.in_maintenance
     }
 
-    /// The second up to which failures of a resource have expired.
-    fn failures_expired_until(&self, resource: &Resource) -> Option<i64> {
+    /// The cutoff of the resource's `failure-timeout`, in seconds since 1970. Failures up to this time have expired.
+    /// `None` if failures never expire or the current time is unknown.
+    fn failure_expiry_cutoff(&self, resource: &Resource) -> Option<i64> {
         let timeout = resource.failure.timeout.as_secs() as i64;
         (timeout > 0).then_some(self.context.now?.saturating_sub(timeout))
     }
@@ -222,13 +238,13 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
     }
 
-    fn add_members(&mut self) {
+    fn add_node_states(&mut self) {
         for (node_index, node) in self.nodes.iter().enumerate() {
             let facts = &self.context.facts[node.facts_index];
-            if node.state_el.is_none() && node.condition == CibNodeCondition::Offline {
+            if node.state_element.is_none() && node.condition == CibNodeCondition::Offline {
                 continue;
             }
-            let (id, incarnation) = self.identities[node_index].clone();
+            let (id, incarnation) = self.node_identities[node_index].clone();
             let mut document = NodeDocument::from_spec(self.spec, &id);
             if document.is_none() && !node.is_configured {
                 document = Some(Arc::new(removed_remote_document(facts.name)));
@@ -237,7 +253,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             let membership = match node.condition {
                 CibNodeCondition::Online => Membership::Online,
                 CibNodeCondition::Pending => Membership::Joining,
-                // Without fencing nobody can make sure, so Pacemaker assumes that the node is gone.
+                // Without fencing nobody can prove that an unclean node is off, so Pacemaker just assumes it.
                 CibNodeCondition::Unclean if !self.context.fencing_enabled => Membership::Left,
                 CibNodeCondition::Unclean => Membership::Suspect,
                 CibNodeCondition::Offline => Membership::Left,
@@ -254,8 +270,8 @@ impl<'s, 'a> StatusReader<'s, 'a> {
                 joined_at: IMPORT_INDEX,
                 feature_level: FEATURE_LEVEL,
                 recipient: None,
-                attributes: self.with_plain_score_names(&facts.transient_attrs),
-                permanent_attributes: self.with_plain_score_names(&facts.permanent_attrs),
+                attributes: self.with_unnumbered_promotion_scores(&facts.transient_attrs),
+                permanent_attributes: self.with_unnumbered_promotion_scores(&facts.permanent_attrs),
                 fenced_boots,
                 suspicion,
                 last_suspicion: 1,
@@ -267,19 +283,20 @@ impl<'s, 'a> StatusReader<'s, 'a> {
         }
     }
 
-    /// Adds each promotion score under its plain name. Old agents of anonymous clones added the number of the copy.
-    fn with_plain_score_names(&self, attributes: &NvPairs<'_>) -> BTreeMap<String, String> {
+    /// Copies node attributes, and also stores each promotion score `master-ID:N` as `master-ID`. Old agents appended
+    /// the replica number N even for anonymous clones.
+    fn with_unnumbered_promotion_scores(&self, attributes: &NvPairs<'_>) -> BTreeMap<String, String> {
         let mut result = to_owned_map(attributes);
         for (name, value) in attributes {
-            if let Some(plain_name) = self.plain_score_name(name) {
-                result.entry(plain_name).or_insert_with(|| (*value).to_owned());
+            if let Some(unnumbered_name) = self.unnumbered_promotion_score_name(name) {
+                result.entry(unnumbered_name).or_insert_with(|| (*value).to_owned());
             }
         }
         result
     }
 
     /// `master-ID` for the attribute `master-ID:N` of an anonymous clone, and `None` for any other attribute.
-    fn plain_score_name(&self, attribute: &str) -> Option<String> {
+    fn unnumbered_promotion_score_name(&self, attribute: &str) -> Option<String> {
         let (primitive_id, _) = split_instance_id(attribute.strip_prefix("master-")?)?;
         let services = self.context.services;
         let clone = services.clones.get(services.primitives.get(primitive_id)?.clone_id?)?;
@@ -309,7 +326,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
             overrides.push((OverrideScope::Cluster, OverrideKind::Maintenance, "maintenance-mode"));
         }
         if self.context.options.bool_or(&["stop-all-resources"], false) {
-            for resource_name in &self.context.services.top_level {
+            for resource_name in &self.context.services.top_level_ids {
                 overrides.push((
                     OverrideScope::Resource(ResourceId::new(*resource_name)),
                     OverrideKind::Stop,
@@ -325,7 +342,7 @@ impl<'s, 'a> StatusReader<'s, 'a> {
     pub(super) fn claim_key(&self, resource: &str, number: Option<u32>, node: usize) -> ClaimKey {
         let configured_id = self.primitives.get(resource).map(|configured| configured.id.clone());
         let resource = configured_id.unwrap_or_else(|| ResourceId::new(resource));
-        ClaimKey { instance: InstanceId { resource, number }, node: self.identities[node].0.clone() }
+        ClaimKey { instance: InstanceId { resource, number }, node: self.node_identities[node].0.clone() }
     }
 
     pub(super) fn is_cloned(&self, primitive_id: &str) -> bool {
@@ -367,7 +384,7 @@ pub(super) fn add_override(
     state.overrides.insert(id, Override { scope, kind, by, reason: reason.into(), since_ms: state.now_ms, expires_ms });
 }
 
-/// A made-up incarnation of a node, because a CIB does not record boots.
+/// A placeholder for a node's incarnation (its boot id and daemon run), because a CIB records neither.
 pub(super) fn incarnation(node: &str) -> Incarnation {
     Incarnation { boot: BootId::new(format!("cib-{node}")), counter: 1 }
 }

@@ -17,13 +17,13 @@ use crate::xml::XmlElement;
 use hafen_model::Score;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The condition of a node.
+/// The state of a node as Pacemaker sees it: online, pending, unclean or offline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CibNodeCondition {
     Online,
-    /// Present, but not ready: it gets no new resources and is not fenced.
+    /// The node is up but has not finished joining the cluster. It gets no new resources and is not fenced.
     Pending,
-    /// Lost: any resource may still run there.
+    /// The node was lost without a clean shutdown. Any resource may still run there.
     Unclean,
     /// The node was shut down cleanly.
     Offline,
@@ -31,15 +31,15 @@ pub(crate) enum CibNodeCondition {
 
 pub(crate) struct ImportedNode<'a> {
     pub facts_index: usize,
-    pub el: XmlElement<'a>,
-    /// `None` if the status section does not contain the node.
-    pub state_el: Option<XmlElement<'a>>,
+    pub element: XmlElement<'a>,
+    /// The `node_state` element of the node. `None` if the status section has none.
+    pub state_element: Option<XmlElement<'a>>,
     pub condition: CibNodeCondition,
-    /// A remote node or a guest, not a full member of the cluster.
+    /// Whether this is a Pacemaker remote node or guest node, rather than a full member of the cluster.
     pub is_remote: bool,
-    /// The node is in the configuration, not only in the status section.
+    /// Whether the node is defined in the `configuration` section. Otherwise it appears only in the status section.
     pub is_configured: bool,
-    /// A remote node that was proven off after it was last heard.
+    /// Whether this is a remote node that has been fenced since it was last seen (`node_fenced`).
     pub is_fenced: bool,
     pub is_shutting_down: bool,
     pub in_standby: bool,
@@ -47,10 +47,10 @@ pub(crate) struct ImportedNode<'a> {
     pub capacity: BTreeMap<String, i64>,
 }
 
-/// The configured nodes in order, then remote nodes that are only in the status section. Without that section, all nodes
-/// count as up.
+/// Reads all nodes: first the configured ones, then remote nodes that appear only in the status section. If the CIB has
+/// no status section, all nodes count as online.
 pub(crate) fn read_nodes<'a>(
-    ids: &IdResolver<'a>,
+    id_resolver: &IdResolver<'a>,
     configuration: XmlElement<'a>,
     status: Option<XmlElement<'a>>,
     options: &CibOptions<'a>,
@@ -60,35 +60,35 @@ pub(crate) fn read_nodes<'a>(
 ) -> (Vec<CibNodeFacts<'a>>, Vec<ImportedNode<'a>>) {
     let rule_input = CibRuleInput { now, ..CibRuleInput::default() };
     let states: BTreeMap<&str, XmlElement<'a>> = node_states(status).map(|state| (state.id(), state)).collect();
-    let by_name: BTreeMap<&str, XmlElement<'a>> =
+    let states_by_name: BTreeMap<&str, XmlElement<'a>> =
         states.values().filter_map(|state| Some((state.attr("uname")?, *state))).collect();
     let mut all_facts = Vec::new();
-    let mut imported = Vec::new();
-    for ConfiguredNode { name, el, kind, has_node_element } in configured_nodes(configuration, services) {
+    let mut imported_nodes = Vec::new();
+    for ConfiguredNode { name, element, kind, has_node_element } in configured_nodes(configuration, services) {
         let is_remote = kind != CibNodeKind::Cluster;
-        let state = states.get(el.id()).or_else(|| by_name.get(name)).copied();
-        let transient = state.and_then(|state| state.child("transient_attributes"));
+        let state = states.get(element.id()).or_else(|| states_by_name.get(name)).copied();
+        let transient_attributes = state.and_then(|state| state.child("transient_attributes"));
         let facts = CibNodeFacts {
             name,
-            id: el.id(),
+            id: element.id(),
             kind: kind.as_str(),
             cluster_name: options.get(&["cluster-name"]).unwrap_or(""),
             site: None,
-            is_dc: dc_uuid == Some(el.id()),
+            is_dc: dc_uuid == Some(element.id()),
             permanent_attrs: if has_node_element {
-                ids.block_values(el, "instance_attributes", &rule_input)
+                id_resolver.block_values(element, "instance_attributes", &rule_input)
             } else {
                 BTreeMap::new()
             },
-            transient_attrs: transient
-                .map(|attrs| ids.block_values(attrs, "instance_attributes", &rule_input))
+            transient_attrs: transient_attributes
+                .map(|attrs| id_resolver.block_values(attrs, "instance_attributes", &rule_input))
                 .unwrap_or_default(),
         };
         let is_shutting_down = facts.attribute("shutdown").is_some_and(|value| value != "0");
         let mut capacity = BTreeMap::new();
         if uses_utilization(options) {
-            let blocks = [transient, Some(el)].into_iter().flatten();
-            for (name, value) in blocks.flat_map(|owner| ids.block_values(owner, "utilization", &rule_input)) {
+            let blocks = [transient_attributes, Some(element)].into_iter().flatten();
+            for (name, value) in blocks.flat_map(|owner| id_resolver.block_values(owner, "utilization", &rule_input)) {
                 if let Ok(value) = value.trim().parse() {
                     capacity.entry(name.to_owned()).or_insert(value);
                 }
@@ -100,14 +100,14 @@ pub(crate) fn read_nodes<'a>(
         } else {
             node_condition(state, &facts, is_shutting_down, options, now)
         };
-        imported.push(ImportedNode {
+        imported_nodes.push(ImportedNode {
             facts_index: all_facts.len(),
-            el,
-            state_el: state,
+            element,
+            state_element: state,
             condition,
             is_remote,
             is_configured: true,
-            is_fenced: is_remote && state.is_some_and(|state| is_up(state, "node_fenced")),
+            is_fenced: is_remote && state.is_some_and(|state| is_attribute_up(state, "node_fenced")),
             is_shutting_down,
             in_standby: is_true(facts.attribute("standby")),
             in_maintenance: is_true(facts.attribute("maintenance")),
@@ -119,17 +119,18 @@ pub(crate) fn read_nodes<'a>(
     for state in states.values() {
         let name = node_name(*state);
         let is_remote = is_true(state.attr("remote_node")) || connections.contains(name);
-        if !is_remote || all_facts.iter().any(|facts| facts.name == name) || services.container_nodes.contains(&name) {
+        if !is_remote || all_facts.iter().any(|facts| facts.name == name) || services.bundle_node_names.contains(&name)
+        {
             continue;
         }
-        imported.push(ImportedNode {
+        imported_nodes.push(ImportedNode {
             facts_index: all_facts.len(),
-            el: *state,
-            state_el: Some(*state),
+            element: *state,
+            state_element: Some(*state),
             condition: CibNodeCondition::Online,
             is_remote: true,
             is_configured: false,
-            is_fenced: is_up(*state, "node_fenced"),
+            is_fenced: is_attribute_up(*state, "node_fenced"),
             is_shutting_down: false,
             in_standby: false,
             in_maintenance: false,
@@ -142,10 +143,10 @@ pub(crate) fn read_nodes<'a>(
             ..CibNodeFacts::default()
         });
     }
-    (all_facts, imported)
+    (all_facts, imported_nodes)
 }
 
-/// The names of all connections that appear in the history of any node.
+/// How a node belongs to a Pacemaker cluster: as a full member, a remote node or a guest node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum CibNodeKind {
     Cluster,
@@ -168,8 +169,9 @@ impl CibNodeKind {
 /// A node that the `configuration` section defines.
 struct ConfiguredNode<'a> {
     name: &'a str,
-    /// Its `node` element, or that of its connection if it has none.
-    el: XmlElement<'a>,
+    /// The `node` element of this node. For a remote or guest node without one, the `primitive` element that defines
+    /// its connection.
+    element: XmlElement<'a>,
     kind: CibNodeKind,
     has_node_element: bool,
 }
@@ -178,36 +180,41 @@ struct ConfiguredNode<'a> {
 fn configured_nodes<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) -> Vec<ConfiguredNode<'a>> {
     let mut nodes = Vec::new();
     let mut non_members = Vec::new();
-    for el in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
-        if matches!(el.attr("type"), None | Some("member" | "normal")) {
-            nodes.push(ConfiguredNode { name: node_name(el), el, kind: CibNodeKind::Cluster, has_node_element: true });
+    for element in configuration.child("nodes").into_iter().flat_map(|nodes| nodes.children_named("node")) {
+        if matches!(element.attr("type"), None | Some("member" | "normal")) {
+            nodes.push(ConfiguredNode {
+                name: node_name(element),
+                element,
+                kind: CibNodeKind::Cluster,
+                has_node_element: true,
+            });
         } else {
-            non_members.push(el);
+            non_members.push(element);
         }
     }
-    for connection in &services.remotes {
+    for connection in &services.remote_connections {
         let name = connection.name;
-        let node_el = non_members.iter().copied().find(|el| node_name(*el) == name);
-        let connection_el = services.primitives.get(name).map(|primitive| primitive.el);
-        let Some(el) = node_el.or(connection_el) else { continue };
+        let node_element = non_members.iter().copied().find(|element| node_name(*element) == name);
+        let connection_element = services.primitives.get(name).map(|primitive| primitive.element);
+        let Some(element) = node_element.or(connection_element) else { continue };
         let kind = if connection.container.is_some() { CibNodeKind::Guest } else { CibNodeKind::Remote };
-        nodes.push(ConfiguredNode { name, el, kind, has_node_element: node_el.is_some() });
+        nodes.push(ConfiguredNode { name, element, kind, has_node_element: node_element.is_some() });
     }
     nodes
 }
 
 /// The name in a `node` or `node_state` element.
-fn node_name(el: XmlElement<'_>) -> &str {
-    el.attr("uname").unwrap_or(el.id())
+fn node_name(element: XmlElement<'_>) -> &str {
+    element.attr("uname").unwrap_or(element.id())
 }
 
 /// The names of all connections that appear in the history of any node.
 fn connection_names<'a>(states: &BTreeMap<&str, XmlElement<'a>>) -> BTreeSet<&'a str> {
     let mut names = BTreeSet::new();
     for state in states.values() {
-        for el in lrm_resources(Some(*state)) {
-            if el.attr("type") == Some("remote") && el.attr("provider") == Some("pacemaker") {
-                names.insert(el.id());
+        for element in lrm_resources(Some(*state)) {
+            if element.attr("type") == Some("remote") && element.attr("provider") == Some("pacemaker") {
+                names.insert(element.id());
             }
         }
     }
@@ -223,8 +230,9 @@ pub(crate) fn fencing_enabled(options: &CibOptions<'_>) -> bool {
     options.bool_or(&["fencing-enabled", "stonith-enabled"], true)
 }
 
-/// Whether a state attribute means "up". Its value is `true`, `online`, or the time since when.
-fn is_up(state: XmlElement<'_>, name: &str) -> bool {
+/// Whether an attribute of a `node_state`, such as `in_ccm`, is set to "up". Pacemaker writes that as `true`, `online`,
+/// or a positive Unix time.
+fn is_attribute_up(state: XmlElement<'_>, name: &str) -> bool {
     state.attr(name).is_some_and(|value| {
         value == "online" || parse_bool(value).unwrap_or_else(|| value.parse::<i64>().is_ok_and(|since| since > 0))
     })
@@ -237,20 +245,20 @@ fn node_condition(
     options: &CibOptions<'_>,
     now: Option<i64>,
 ) -> CibNodeCondition {
-    let fencing = fencing_enabled(options);
+    let is_fencing_enabled = fencing_enabled(options);
     let Some(state) = state else {
-        let fences_at_startup = fencing && options.bool_or(&["startup-fencing"], true);
+        let fences_at_startup = is_fencing_enabled && options.bool_or(&["startup-fencing"], true);
         return if fences_at_startup { CibNodeCondition::Unclean } else { CibNodeCondition::Offline };
     };
-    let is_in_membership = is_up(state, "in_ccm");
-    let is_controller_up = is_up(state, "crmd");
-    let join = state.attr("join");
-    let expected = state.attr("expected");
-    if !fencing {
-        if is_in_membership && is_controller_up && join == Some("member") {
+    let is_corosync_member = is_attribute_up(state, "in_ccm");
+    let is_controller_up = is_attribute_up(state, "crmd");
+    let join_state = state.attr("join");
+    let expected_state = state.attr("expected");
+    if !is_fencing_enabled {
+        if is_corosync_member && is_controller_up && join_state == Some("member") {
             return CibNodeCondition::Online;
         }
-        let has_lost_controller = is_in_membership && !is_controller_up && expected == Some("member");
+        let has_lost_controller = is_corosync_member && !is_controller_up && expected_state == Some("member");
         return if has_lost_controller && !is_shutting_down {
             CibNodeCondition::Unclean
         } else {
@@ -260,20 +268,24 @@ fn node_condition(
     if is_shutting_down {
         return if is_controller_up { CibNodeCondition::Online } else { CibNodeCondition::Offline };
     }
-    if state.attr("in_ccm").is_none() || join == Some("banned") {
+    if state.attr("in_ccm").is_none() || join_state == Some("banned") {
         return CibNodeCondition::Unclean;
     }
-    let is_present = is_in_membership || is_controller_up;
+    let is_present = is_corosync_member || is_controller_up;
     if is_fencing_requested(facts) {
-        return if join == Some("down") && !is_present { CibNodeCondition::Offline } else { CibNodeCondition::Unclean };
+        return if join_state == Some("down") && !is_present {
+            CibNodeCondition::Offline
+        } else {
+            CibNodeCondition::Unclean
+        };
     }
-    if matches!(expected, None | Some("down")) {
+    if matches!(expected_state, None | Some("down")) {
         return if is_present { pending_condition(state, options, now) } else { CibNodeCondition::Offline };
     }
-    if !is_in_membership || !is_controller_up {
+    if !is_corosync_member || !is_controller_up {
         return CibNodeCondition::Unclean;
     }
-    match join {
+    match join_state {
         Some("member") => CibNodeCondition::Online,
         Some("pending" | "down") => pending_condition(state, options, now),
         Some(_) | None => CibNodeCondition::Unclean,
@@ -286,21 +298,26 @@ fn is_fencing_requested(facts: &CibNodeFacts<'_>) -> bool {
     is_true(terminate) || terminate.and_then(parse_score).is_some_and(|score| score > Score::ZERO)
 }
 
-/// The condition of a pending node. It counts as lost if it is pending for too long.
+/// The condition of a pending node. It becomes unclean after `node-pending-timeout`.
 fn pending_condition(state: XmlElement<'_>, options: &CibOptions<'_>, now: Option<i64>) -> CibNodeCondition {
     let timeout_ms = options.duration_ms(&["node-pending-timeout"]).unwrap_or(0);
-    let since = state.attr("in_ccm").and_then(|since| since.parse::<i64>().ok()).filter(|since| *since > 1);
-    let has_timed_out =
-        since.zip(now).is_some_and(|(since, now)| now >= since.saturating_add_unsigned(timeout_ms / 1000));
+    let member_since = state
+        .attr("in_ccm")
+        .and_then(|member_since| member_since.parse::<i64>().ok())
+        .filter(|member_since| *member_since > 1);
+    let has_timed_out = member_since
+        .zip(now)
+        .is_some_and(|(member_since, now)| now >= member_since.saturating_add_unsigned(timeout_ms / 1000));
     if timeout_ms > 0 && has_timed_out { CibNodeCondition::Unclean } else { CibNodeCondition::Pending }
 }
 
-/// What a node's health adds to every score (Pacemaker Explained, "Tracking Node Health").
+/// The score that a node's `#health…` attributes add for every resource on that node (Pacemaker Explained, "Tracking
+/// Node Health").
 pub(crate) fn node_health_score(facts: &CibNodeFacts<'_>, options: &CibOptions<'_>) -> Score {
     let Some(scores) = HealthScores::from_options(options) else { return Score::ZERO };
-    let only_transient = facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name));
+    let transient_only_names = facts.transient_attrs.keys().filter(|name| !facts.permanent_attrs.contains_key(*name));
     let mut sum = scores.base;
-    for name in facts.permanent_attrs.keys().chain(only_transient) {
+    for name in facts.permanent_attrs.keys().chain(transient_only_names) {
         if name.starts_with("#health") {
             sum += scores.score_of(facts.attribute(name).unwrap_or(""));
         }
@@ -320,7 +337,7 @@ struct HealthScores {
 impl HealthScores {
     const DEFAULT: Self = Self { red: Score::NEVER, yellow: Score::ZERO, green: Score::ZERO, base: Score::ZERO };
 
-    /// Returns `None` if the cluster ignores the health of nodes.
+    /// Reads the health scores from the cluster options. Returns `None` if the cluster ignores node health.
     fn from_options(options: &CibOptions<'_>) -> Option<Self> {
         match options.get(&["node-health-strategy"])? {
             "migrate-on-red" => Some(Self::DEFAULT),

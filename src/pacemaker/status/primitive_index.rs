@@ -11,17 +11,17 @@ use hafen_state::State;
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
-/// One primitive, with everything that was read about it.
+/// A configured primitive, with its converted resource, its clone and its digests.
 pub(crate) struct ConfiguredPrimitive<'s, 'a> {
     pub id: ResourceId,
     pub primitive: &'s CibPrimitive<'a>,
     pub resource: &'s Resource,
-    /// The clone that it belongs to.
+    /// The clone that contains the primitive, if any.
     pub clone: Option<&'s CloneSpec>,
-    /// The digest of its definition.
+    /// The digest of the primitive's stored definition, its key in `State::definitions`.
     pub digest: Digest,
     pub identity: Digest,
-    /// It runs inside another resource, or is the connection to a remote node.
+    /// Whether the primitive runs inside a container resource, or is the connection to a remote node.
     pub recovers_via_container: bool,
 }
 
@@ -36,20 +36,21 @@ impl ConfiguredPrimitive<'_, '_> {
 }
 
 pub(crate) struct PrimitiveIndex<'s, 'a> {
-    /// In order of name.
+    /// The ids of the primitives, sorted. `entries` has the same order.
     names: Vec<&'a str>,
     entries: Vec<ConfiguredPrimitive<'s, 'a>>,
-    /// By primitive: the index of the one that was looked up after it last time.
-    next_hints: Vec<Cell<usize>>,
-    last_lookup: Cell<usize>,
+    /// A lookup cache. Entry `i` is the index of the primitive that was most recently looked up right after primitive
+    /// `i`.
+    next_lookup_hints: Vec<Cell<usize>>,
+    last_lookup_index: Cell<usize>,
 }
 
 impl<'s, 'a> PrimitiveIndex<'s, 'a> {
-    /// `state` must contain the definitions of `resources`.
+    /// Builds the index. `state` must contain the definitions of `resources`.
     pub fn new(resources: &'s BTreeMap<ResourceId, Resource>, services: &'s CibServices<'a>, state: &State) -> Self {
         let mut names = Vec::new();
         let mut entries = Vec::new();
-        let connection = crate::config::resources::connection_agent();
+        let connection = crate::config::resources::remote_connection_agent();
         for (name, primitive) in &services.primitives {
             let Some((id, resource)) = resources.get_key_value(*name) else { continue };
             let Some(digest) = state.current_definitions.get(*name) else { continue };
@@ -65,21 +66,21 @@ impl<'s, 'a> PrimitiveIndex<'s, 'a> {
                 recovers_via_container: resource.inside.is_some() || resource.agent == connection,
             });
         }
-        let next_hints = (0..names.len()).map(|index| Cell::new(index + 1)).collect();
-        Self { names, entries, next_hints, last_lookup: Cell::new(0) }
+        let next_lookup_hints = (0..names.len()).map(|index| Cell::new(index + 1)).collect();
+        Self { names, entries, next_lookup_hints, last_lookup_index: Cell::new(0) }
     }
 
     pub fn get(&self, name: &str) -> Option<&ConfiguredPrimitive<'s, 'a>> {
         self.index_of(name).map(|index| &self.entries[index])
     }
 
-    /// The index of a primitive, in order of name.
+    /// The position of a primitive in the sorted list of names. `None` if it is not configured.
     pub fn index_of(&self, name: &str) -> Option<usize> {
-        let hint = self.next_hints.get(self.last_lookup.get())?;
+        let hint = self.next_lookup_hints.get(self.last_lookup_index.get())?;
         if self.names.get(hint.get()) != Some(&name) {
             hint.set(self.names.binary_search(&name).ok()?);
         }
-        self.last_lookup.set(hint.get());
+        self.last_lookup_index.set(hint.get());
         Some(hint.get())
     }
 }

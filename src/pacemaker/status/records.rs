@@ -1,4 +1,4 @@
-//! Converts fail counts, and failures with lasting consequences, to the records of the state.
+//! Converts fail counts, and failures with lasting consequences, to the failure records (`OpRecord`) of the state.
 
 use super::{ResourceHistory, StatusReader};
 use crate::config::resources::INFINITE_FAILURES;
@@ -22,7 +22,7 @@ impl<'a> StatusReader<'_, 'a> {
             for (name, value) in facts.transient_attrs.iter().chain(&facts.permanent_attrs) {
                 let Some(suffix) = name.strip_prefix("fail-count-") else { continue };
                 let id = self.resolve_id(suffix.split_once('#').map_or(suffix, |(id, _)| id));
-                // Ignored failures are not counted either.
+                // Skip resources that are not configured, and resources whose failures are ignored (`on-fail=ignore`).
                 if id.primitive_index.is_none() || ignored_resources.contains(id.primitive_id) {
                     continue;
                 }
@@ -40,7 +40,8 @@ impl<'a> StatusReader<'_, 'a> {
         }
     }
 
-    /// Records the consequences of a failure that outlast the failed instance.
+    /// Records the consequences of a failure that remain after the instance is stopped: bans, a blocked promotion, and
+    /// `on-fail` values such as `stop` or `standby`.
     pub(super) fn add_lasting_failure(&mut self, history: &ResourceHistory<'a>) {
         let now_ms = self.state.now_ms;
         let summary = &history.summary;
@@ -49,7 +50,8 @@ impl<'a> StatusReader<'_, 'a> {
             let node = NodeId::new(self.node_name(node_index));
             let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
             record.moved = true;
-            // Expired failures were skipped when the history was read, so this one still counts.
+            // Date the failure now, so that it has not expired. Failures that had expired were already skipped when the
+            // history was read.
             record.last_failure_ms = now_ms;
         }
         let Some(failure) = summary.failure else { return };
@@ -76,14 +78,16 @@ impl<'a> StatusReader<'_, 'a> {
         if history.summary.is_banned_everywhere {
             return 0..self.nodes.len();
         }
-        // A resource in a container needs no ban: a new container is a new node, also on the same host.
+        // A resource in a container is not banned from the host: Pacemaker treats a restarted container as a new node,
+        // even on the same host.
         if history.summary.is_banned && !self.is_in_container(history.primitive_id) {
             return history.node_index..history.node_index + 1;
         }
         0..0
     }
 
-    /// The key of a record. All instances of an anonymous clone on a node share the record of instance 0.
+    /// The key of a failure record in `State::history`. All instances of an anonymous clone on a node share the record
+    /// of instance 0.
     fn record_key(&self, primitive_id: &str, instance_number: Option<u32>, node_index: usize) -> ClaimKey {
         let number = if self.is_unique(primitive_id) {
             Some(instance_number.unwrap_or(0))

@@ -1,33 +1,35 @@
 //! Reports every element, attribute and setting of a CIB that the import does not use.
 //!
-//! Input: the CIB. Output: losses. A loss that can change a plan makes the import lossy. Others are reported too,
-//! unless `vocabulary` says that they are harmless, and why.
+//! Input: the CIB. Output: losses (see `ImportLoss`), each marked with whether it can change a plan. Names that
+//! `known_names` lists as harmless are not reported.
 //!
-//! These make the import lossy: names that the vocabulary marks as `Unsupported`; values of known settings that cannot
-//! be read; settings under rules about nodes or times, which Pacemaker evaluates repeatedly but the import only once.
+//! Three kinds of losses can change a plan: names that `known_names` marks as `Unsupported`, invalid values of known
+//! settings, and settings under a rule about nodes or times. Pacemaker evaluates such a rule repeatedly, but the import
+//! evaluates it only once.
 //!
-//! Deliberately absent: references to unknown objects (`constraints` and `resources` report them), and entries of
-//! histories.
+//! Deliberately absent: references to unknown objects (`constraints` and `resources` report them), and the `lrm_rsc_op`
+//! entries of operation histories.
 
-use crate::loss::LossCollector;
-use crate::values::{parse_bool, parse_duration_ms, parse_score};
-use crate::vocabulary::{
+use crate::known_names::{
     COMMON_ATTRS, CibValueType, NameSupport, cluster_option_support, element_schema, meta_attribute_support,
     op_setting_support,
 };
+use crate::loss::LossCollector;
+use crate::values::{parse_bool, parse_duration_ms, parse_score};
 use crate::xml::XmlElement;
 use hafen_model::CHECK_LEVEL_VARIABLE;
 
 /// Reports everything below an element that the import does not use.
-pub(super) fn report_unread(root: XmlElement<'_>, losses: &mut LossCollector) {
+pub(super) fn report_unused_content(root: XmlElement<'_>, losses: &mut LossCollector) {
     check_element(root, "", losses);
 }
 
-/// Checks an element and its descendants. `owner_tag` is the tag of the element around a block of settings.
-fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector) {
-    let tag = el.tag();
+/// Checks an element and its descendants. `owner_tag` is the tag of the nearest ancestor that is not a block of
+/// settings, such as `op` for the `meta_attributes` of an operation.
+fn check_element(element: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector) {
+    let tag = element.tag();
     let Some(schema) = element_schema(tag) else { return };
-    for name in el.attr_names() {
+    for name in element.attr_names() {
         if COMMON_ATTRS.contains(&name)
             || schema.imported_attrs.contains(&name)
             || schema.harmless_attrs.contains(&name)
@@ -38,16 +40,17 @@ fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector
         if support.is_none() && schema.unsupported_attrs.contains(&name) {
             support = Some(NameSupport::Unsupported);
         }
-        report_name(el, name, support, losses);
+        report_unsupported_name(element, name, support, losses);
     }
-    check_attr_values(el, losses);
-    let is_block = matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
-    if is_block && let Some(rule) = el.child("rule").filter(|rule| depends_on_node_or_time(*rule)) {
-        losses.add_significant(rule, "the settings under this rule are imported as they apply now");
+    check_attr_values(element, losses);
+    let is_settings_block =
+        matches!(tag, "cluster_property_set" | "meta_attributes" | "instance_attributes" | "utilization");
+    if is_settings_block && let Some(rule) = element.child("rule").filter(|rule| depends_on_node_or_time(*rule)) {
+        losses.add_plan_changing(rule, "the settings under this rule are imported as they apply now");
     }
-    for child in el.children() {
+    for child in element.children() {
         match child.tag() {
-            // The readers of these sections report unknown children themselves.
+            // The code that reads `resources` and `constraints` reports their unknown children, so skip them here.
             _ if matches!(tag, "resources" | "constraints") && !schema.children.contains(&child.tag()) => {}
             "acls" | "alerts" => {
                 for entry in child.children() {
@@ -55,32 +58,34 @@ fn check_element(el: XmlElement<'_>, owner_tag: &str, losses: &mut LossCollector
                 }
             }
             "lrm_rsc_op" | "lrm_agents" => {}
-            "lrm_resource" if tag == "lrm_resources" && is_plain_history(child) => {}
+            "lrm_resource" if tag == "lrm_resources" && is_ordinary_lrm_resource(child) => {}
             "nvpair" => check_nvpair(child, tag, owner_tag, losses),
             child_tag if schema.children.contains(&child_tag) => {
-                check_element(child, if is_block { owner_tag } else { tag }, losses)
+                check_element(child, if is_settings_block { owner_tag } else { tag }, losses)
             }
-            child_tag => losses.add_significant(child, format!("a `{child_tag}` here has no counterpart")),
+            child_tag => losses.add_plan_changing(child, format!("a `{child_tag}` here has no counterpart")),
         }
     }
 }
 
-/// Whether a history has nothing to report. This is a fast path, because most elements of a large CIB are histories.
-fn is_plain_history(el: XmlElement<'_>) -> bool {
-    el.attr_names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
-        && el.children().all(|child| child.tag() == "lrm_rsc_op")
+/// Whether an `lrm_resource` has only the usual attributes and children, and so needs no further check. This is a fast
+/// path, because operation histories make up most of a large CIB.
+fn is_ordinary_lrm_resource(element: XmlElement<'_>) -> bool {
+    element.attr_names().all(|name| matches!(name, "id" | "class" | "provider" | "type"))
+        && element.children().all(|child| child.tag() == "lrm_rsc_op")
 }
 
-/// Checks one setting in a block.
-fn check_nvpair(el: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &mut LossCollector) {
-    let (Some(name), Some(value)) = (el.attr("name"), el.attr("value")) else {
-        if el.attr("id-ref").is_none() {
-            losses.add_harmless(el, "it has no name and value");
+/// Checks one `nvpair`, and reports it if its name is not supported or its value is invalid.
+fn check_nvpair(element: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &mut LossCollector) {
+    let (Some(name), Some(value)) = (element.attr("name"), element.attr("value")) else {
+        if element.attr("id-ref").is_none() {
+            losses.add_harmless(element, "it has no name and value");
         }
         return;
     };
-    for attribute in el.attr_names().filter(|attribute| !COMMON_ATTRS.contains(attribute) && *attribute != "value") {
-        losses.add_harmless(el, format!("nobody reads `{attribute}`"));
+    for attribute in element.attr_names().filter(|attribute| !COMMON_ATTRS.contains(attribute) && *attribute != "value")
+    {
+        losses.add_harmless(element, format!("nobody reads `{attribute}`"));
     }
     let support = match (block_tag, owner_tag) {
         ("cluster_property_set", _) => cluster_option_support(name),
@@ -88,39 +93,45 @@ fn check_nvpair(el: XmlElement<'_>, block_tag: &str, owner_tag: &str, losses: &m
         ("meta_attributes", _) => meta_attribute_support(name),
         ("instance_attributes", "op") if name == CHECK_LEVEL_VARIABLE => {
             if value.trim().parse::<u32>().is_err() {
-                losses.add_harmless(el, format!("`{value}` is no depth, so the agent decides how deeply it looks"));
+                losses
+                    .add_harmless(element, format!("`{value}` is no depth, so the agent decides how deeply it looks"));
             }
             return;
         }
         ("instance_attributes", "op") => match op_setting_support(name) {
             Some(support) => Some(support),
-            None => return losses.add_harmless(el, format!("the parameter `{name}` of this operation alone")),
+            None => return losses.add_harmless(element, format!("the parameter `{name}` of this operation alone")),
         },
         ("utilization", _) if value.trim().parse::<i64>().is_err() => {
-            return losses.add_significant(el, format!("`{value}` is no number"));
+            return losses.add_plan_changing(element, format!("`{value}` is no number"));
         }
         // Parameters and node attributes may have any name.
         (_, _) => return,
     };
     match support {
-        Some(NameSupport::Imported(value_type)) => check_value(el, name, value, value_type, losses),
-        support => report_name(el, name, support, losses),
+        Some(NameSupport::Imported(value_type)) => check_value(element, name, value, value_type, losses),
+        support => report_unsupported_name(element, name, support, losses),
     }
 }
 
 /// Reports a value that does not have the format of its setting.
-fn check_value(el: XmlElement<'_>, name: &str, value: &str, value_type: CibValueType, losses: &mut LossCollector) {
+fn check_value(element: XmlElement<'_>, name: &str, value: &str, value_type: CibValueType, losses: &mut LossCollector) {
     if !is_parsable(value_type, value) {
-        losses.add_significant(el, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
+        losses.add_plan_changing(element, format!("`{value}` cannot be read, so what is usual for `{name}` counts"));
     }
 }
 
 /// Reports an attribute or a setting that is unsupported or unknown.
-fn report_name(el: XmlElement<'_>, name: &str, support: Option<NameSupport>, losses: &mut LossCollector) {
+fn report_unsupported_name(
+    element: XmlElement<'_>,
+    name: &str,
+    support: Option<NameSupport>,
+    losses: &mut LossCollector,
+) {
     match support {
         Some(NameSupport::Imported(_) | NameSupport::Harmless) => {}
-        Some(NameSupport::Unsupported) => losses.add_significant(el, format!("`{name}` has no counterpart")),
-        None => losses.add_harmless(el, format!("`{name}` is unknown and has no effect")),
+        Some(NameSupport::Unsupported) => losses.add_plan_changing(element, format!("`{name}` has no counterpart")),
+        None => losses.add_harmless(element, format!("`{name}` is unknown and has no effect")),
     }
 }
 
@@ -134,8 +145,8 @@ fn is_parsable(value_type: CibValueType, value: &str) -> bool {
 }
 
 /// Checks the attributes whose values have a fixed format.
-fn check_attr_values(el: XmlElement<'_>, losses: &mut LossCollector) {
-    let typed_attrs: &[(&str, CibValueType)] = match el.tag() {
+fn check_attr_values(element: XmlElement<'_>, losses: &mut LossCollector) {
+    let typed_attrs: &[(&str, CibValueType)] = match element.tag() {
         "op" => &[
             ("interval", CibValueType::Duration),
             ("timeout", CibValueType::Duration),
@@ -153,8 +164,8 @@ fn check_attr_values(el: XmlElement<'_>, losses: &mut LossCollector) {
         _ => &[],
     };
     for (name, value_type) in typed_attrs {
-        if let Some(value) = el.attr(name) {
-            check_value(el, name, value, *value_type, losses);
+        if let Some(value) = element.attr(name) {
+            check_value(element, name, value, *value_type, losses);
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Everything that is not reported as left out has an effect: without it, the import gives another cluster.
 
-use crate::vocabulary::{
+use crate::known_names::{
     COMMON_ATTRS, NameSupport, cluster_option_support, element_schema, meta_attribute_support, op_setting_support,
 };
 use crate::xml::{XmlElement, XmlTree};

@@ -2,9 +2,9 @@
 //! agent. They say which nodes the device can fence, how, and when.
 //!
 //! Input: the parameters of a `stonith` primitive and the names of the nodes. Output: a [`FencingDevice`] and the nodes
-//! that it serves. Parameters without a counterpart are reported as losses. These never change a plan: it always
-//! contains all nodes that must be fenced. But a device for one machine must say which: otherwise it could switch off a
-//! healthy one.
+//! that it can fence. Parameters without a counterpart in hafen are reported as harmless losses: a plan says which
+//! nodes must be fenced, whatever the devices are. One case is significant: a device controls a single machine, and the
+//! CIB does not say which. Such a device could switch off a healthy node.
 
 use super::options::to_owned_map;
 use super::resources::CibPrimitive;
@@ -14,12 +14,12 @@ use hafen_model::{FencingDevice, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The prefix of parameters that the fencer reads.
+/// The prefix of the device parameters that Pacemaker's fencer reads itself and does not pass to the agent.
 pub(crate) const FENCER_PARAM_PREFIX: &str = "pcmk_";
-/// The parameters in which an agent gets the node to fence. hafen knows these too.
+/// The standard parameters that tell a fence agent which node (plug) to switch. hafen supports all of them.
 const PLUG_PARAMS: [&str; 3] = ["port", "plug", "nodename"];
 
-/// The parameters of the fencer that the import reads, without their prefix.
+/// The `pcmk_…` parameters that the import reads, without their prefix.
 const SUPPORTED_PARAMS: [&str; 10] = [
     "host_map",
     "host_list",
@@ -33,17 +33,17 @@ const SUPPORTED_PARAMS: [&str; 10] = [
     "reboot_retries",
 ];
 
-/// A device as hafen would use it.
+/// A fence device from the CIB, converted to hafen's model.
 pub(crate) struct ImportedFenceDevice {
     pub device: FencingDevice,
     /// The nodes that it can fence, or `None` for every node.
-    pub served_nodes: Option<BTreeSet<NodeId>>,
+    pub fenceable_nodes: Option<BTreeSet<NodeId>>,
 }
 
 impl ImportedFenceDevice {
     /// Whether the device can fence this node.
-    pub fn serves(&self, node: &str) -> bool {
-        self.served_nodes.as_ref().is_none_or(|nodes| nodes.contains(node))
+    pub fn can_fence(&self, node: &str) -> bool {
+        self.fenceable_nodes.as_ref().is_none_or(|nodes| nodes.contains(node))
     }
 }
 
@@ -56,11 +56,12 @@ impl<'a> FencerParams<'_, 'a> {
     }
 
     fn report_loss(&self, name: &str, reason: &str, losses: &mut LossCollector) {
-        losses.add_harmless(self.0.el, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
+        losses.add_harmless(self.0.element, format!("`{FENCER_PARAM_PREFIX}{name}`: {reason}"));
     }
 }
 
-/// Reads a device. `default_device` has the same agent, and the defaults for everything else.
+/// Reads a fence device from a `stonith` primitive. `default_device` is the starting point: it has the primitive's
+/// agent, and default values in all other fields.
 pub(crate) fn read_fence_device(
     primitive: &CibPrimitive<'_>,
     default_device: FencingDevice,
@@ -71,12 +72,12 @@ pub(crate) fn read_fence_device(
     let mut device = default_device;
     device.params = to_owned_map(&primitive.params);
     device.params.retain(|name, _| !name.starts_with(FENCER_PARAM_PREFIX));
-    let plugs = parse_node_map(params.get("host_map").unwrap_or_default(), nodes);
+    let plug_by_node = parse_node_map(params.get("host_map").unwrap_or_default(), nodes);
     let fixed_node = PLUG_PARAMS.iter().find_map(|name| find_node(primitive.params.get(name)?, nodes));
-    let served_nodes = find_served_nodes(&params, &plugs, fixed_node, nodes);
-    let only_node = served_nodes.as_ref().filter(|served| served.len() == 1).and_then(BTreeSet::first);
+    let fenceable_nodes = find_fenceable_nodes(&params, &plug_by_node, fixed_node, nodes);
+    let only_node = fenceable_nodes.as_ref().filter(|served| served.len() == 1).and_then(BTreeSet::first);
 
-    apply_plugs(&mut device, &params, plugs, only_node, losses);
+    apply_plugs(&mut device, &params, plug_by_node, only_node, losses);
     apply_delay(&mut device, &params, only_node, nodes, losses);
     let timeout_ms = params.get("off_timeout").or(params.get("reboot_timeout")).and_then(parse_duration_ms);
     if let Some(ms) = timeout_ms
@@ -90,38 +91,39 @@ pub(crate) fn read_fence_device(
     }
 
     report_unsupported_params(&params, losses);
-    if served_nodes.is_none() && matches!(params.get("host_check"), Some("dynamic-list" | "status")) {
+    if fenceable_nodes.is_none() && matches!(params.get("host_check"), Some("dynamic-list" | "status")) {
         let reason = "no device is asked whom it serves: take it out of `fencing` of the others";
         params.report_loss("host_check", reason, losses);
     }
-    if served_nodes.is_none() && device.controls_one_machine() && nodes.len() > 1 {
+    if fenceable_nodes.is_none() && device.controls_one_machine() && nodes.len() > 1 {
         let message = "it switches one machine, and nothing says which: leave it in `fencing` of that node";
-        losses.add_significant(primitive.el, message);
+        losses.add_plan_changing(primitive.element, message);
     }
-    ImportedFenceDevice { device, served_nodes }
+    ImportedFenceDevice { device, fenceable_nodes }
 }
 
 /// Sets how the agent learns which node to fence. `only_node` is set if the device serves exactly one node.
 fn apply_plugs(
     device: &mut FencingDevice,
     params: &FencerParams<'_, '_>,
-    plugs: BTreeMap<NodeId, String>,
+    plug_by_node: BTreeMap<NodeId, String>,
     only_node: Option<&NodeId>,
     losses: &mut LossCollector,
 ) {
-    let argument = params.get("host_argument").unwrap_or("plug");
-    if argument == "none" {
+    let host_argument = params.get("host_argument").unwrap_or("plug");
+    if host_argument == "none" {
         return;
     }
-    if PLUG_PARAMS.contains(&argument) {
-        device.targets = plugs;
+    if PLUG_PARAMS.contains(&host_argument) {
+        device.targets = plug_by_node;
     } else if let Some(node) = only_node {
-        // A fixed parameter can name the only node.
-        let plug = plugs.get(node).cloned().unwrap_or_else(|| node.to_string());
-        device.params.insert(argument.to_owned(), plug);
+        // hafen cannot fill in this non-standard parameter for each node. But the device fences only one node, so a
+        // constant value works.
+        let plug = plug_by_node.get(node).cloned().unwrap_or_else(|| node.to_string());
+        device.params.insert(host_argument.to_owned(), plug);
     } else {
-        device.targets = plugs;
-        let reason = format!("each node is named in `plug`, not in `{argument}`: make a device for each");
+        device.targets = plug_by_node;
+        let reason = format!("each node is named in `plug`, not in `{host_argument}`: make a device for each");
         params.report_loss("host_argument", &reason, losses);
     }
 }
@@ -150,7 +152,7 @@ fn apply_delay(
     }
 }
 
-/// Reports the parameters of the fencer that have no effect in hafen.
+/// Reports the `pcmk_…` parameters that have no effect in hafen.
 fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut LossCollector) {
     if params.get("delay_max").and_then(parse_duration_ms).is_some_and(|ms| ms > 0) {
         params.report_loss("delay_max", "delays are not drawn at random; give one of two nodes a `delay`", losses);
@@ -168,15 +170,16 @@ fn report_unsupported_params(params: &FencerParams<'_, '_>, losses: &mut LossCol
     }
 }
 
-/// The nodes that a device can fence, or `None` if the configuration does not say. `fixed_node` is the node that a
-/// parameter of the agent names.
-fn find_served_nodes(
+/// The nodes that a device can fence, or `None` if the configuration does not say. `fixed_node` is the node that the
+/// agent's `port`, `plug` or `nodename` parameter names.
+fn find_fenceable_nodes(
     params: &FencerParams<'_, '_>,
-    plugs: &BTreeMap<NodeId, String>,
+    plug_by_node: &BTreeMap<NodeId, String>,
     fixed_node: Option<NodeId>,
     nodes: &[&str],
 ) -> Option<BTreeSet<NodeId>> {
-    // With these values Pacemaker does not use the lists. A map still says how the device names each node.
+    // With these values of `pcmk_host_check`, Pacemaker does not take the fenceable nodes from `pcmk_host_list` or
+    // `pcmk_host_map`. The map then only translates node names to plugs.
     if matches!(params.get("host_check"), Some("none" | "dynamic-list" | "status")) {
         return None;
     }
@@ -185,7 +188,7 @@ fn find_served_nodes(
         return fixed_node.map(|node| BTreeSet::from([node]));
     }
     let listed_nodes = host_list.split([' ', ',', ';', '\t', '\n']).filter_map(|name| find_node(name, nodes));
-    Some(listed_nodes.chain(plugs.keys().cloned()).collect())
+    Some(listed_nodes.chain(plug_by_node.keys().cloned()).collect())
 }
 
 /// Reads one value per node, such as `n1:7;n2:8,9`. `=` and spaces are allowed as separators too.
@@ -201,7 +204,7 @@ fn parse_node_map(text: &str, nodes: &[&str]) -> BTreeMap<NodeId, String> {
     values
 }
 
-/// Finds a node by its name. The fencer ignores upper and lower case.
+/// Finds a node by its name. Case is ignored, as in Pacemaker's fencer.
 fn find_node(name: &str, nodes: &[&str]) -> Option<NodeId> {
     nodes.iter().find(|node| node.eq_ignore_ascii_case(name.trim())).map(|node| NodeId::new(*node))
 }

@@ -1,12 +1,12 @@
-//! The vocabulary of a CIB: which elements, attributes and settings an import reads, and which it may ignore without a
-//! report.
+//! The names that a CIB may contain: which elements, attributes and settings the import reads, and which it may ignore
+//! without a report.
 //!
 //! Input: a name and where it occurs. Output: how it is supported. The names are those of Pacemaker Explained.
 //!
 //! Invariant: everything marked as imported has an effect (a test removes each name and looks for a difference).
 //! Everything marked as harmless has its reason beside it. Everything else is reported as a loss (`unsupported`).
 
-/// The format of a value. A value in another format is a loss.
+/// The expected format of a setting's value. A value in another format is reported as a loss.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CibValueType {
     Score,
@@ -19,9 +19,10 @@ pub(super) enum CibValueType {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum NameSupport {
     Imported(CibValueType),
-    /// Cannot change a plan. The reason stands beside it in the table.
+    /// The import ignores the name without a report, because it cannot change a plan. A comment in the table gives the
+    /// reason.
     Harmless,
-    /// Has no counterpart in hafen, and can change a plan.
+    /// The name has no counterpart in hafen, and ignoring it can change a plan.
     Unsupported,
 }
 
@@ -34,9 +35,9 @@ fn lookup(table: SupportTable, name: &str) -> Option<NameSupport> {
     table.iter().find(|(names, _)| names.contains(&name)).map(|(_, support)| *support)
 }
 
-/// Options of the cluster.
+/// How the import treats a cluster option. `None` if the option is unknown.
 pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
-    const OPTIONS: SupportTable = &[
+    const CLUSTER_OPTIONS: SupportTable = &[
         (&["cluster-name", "no-quorum-policy", "placement-strategy", "node-health-strategy"], Imported(Text)),
         (&["fencing-action", "stonith-action"], Imported(Text)),
         (
@@ -46,15 +47,15 @@ pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
         (&["maintenance-mode", "stop-all-resources", "shutdown-lock"], Imported(Boolean)),
         (&["stop-orphan-resources", "stop-removed-resources"], Imported(Boolean)),
         (&["fencing-timeout", "stonith-timeout", "node-pending-timeout", "shutdown-lock-limit"], Imported(Duration)),
-        // The value is zero, negative or a duration.
+        // The watchdog timeout is typed as text, because it may be negative as well as a duration.
         (&["fencing-watchdog-timeout", "stonith-watchdog-timeout"], Imported(Text)),
         (&["node-health-red", "node-health-yellow", "node-health-green", "node-health-base"], Imported(Score)),
-        // These describe the cluster that wrote the CIB.
+        // These options only describe the cluster that wrote the CIB.
         (
             &["dc-version", "cluster-infrastructure", "last-lrm-refresh", "expected-quorum-votes", "dc-deadtime"],
             Harmless,
         ),
-        // These set speed, parallelism and repetition, which do not change a plan.
+        // These options set timing, parallelism and retries, which do not change a plan.
         (&["batch-limit", "migration-limit", "node-action-limit", "load-threshold", "cluster-ipc-limit"], Harmless),
         (
             &[
@@ -72,26 +73,26 @@ pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
             Harmless,
         ),
         (&["crmd-integration-timeout", "crmd-finalization-timeout", "default-action-timeout"], Harmless),
-        // How many past plans are kept.
+        // These options only set how many old scheduler inputs Pacemaker keeps on disk.
         (&["pe-error-series-max", "pe-warn-series-max", "pe-input-series-max"], Harmless),
-        // The controller has already applied this to the fail counts.
+        // Pacemaker's controller has already applied this option to the fail counts in the CIB.
         (&["start-failure-is-fatal"], Harmless),
-        // These concern recurring monitors and records that are not configured any more. hafen's plans do not contain
-        // them.
+        // These options control how Pacemaker cleans up leftover monitors and history entries. hafen's plans have no
+        // such actions.
         (&["stop-orphan-actions", "stop-removed-actions", "remove-after-stop"], Harmless),
         // hafen always probes every resource.
         (&["enable-startup-probes"], Harmless),
-        // The access rules themselves are reported as losses.
+        // This option only switches ACLs on. The ACLs themselves are reported as losses.
         (&["enable-acl"], Harmless),
-        // Pacemaker itself ignores these since 2.0.
+        // Pacemaker itself has ignored these settings since version 2.0.
         (&["default-resource-stickiness", "default-resource-failure-stickiness", "is-managed-default"], Harmless),
     ];
-    lookup(OPTIONS, name)
+    lookup(CLUSTER_OPTIONS, name)
 }
 
-/// Meta-attributes of resources, groups, clones and bundles.
+/// How the import treats a meta-attribute of a resource, group, clone or bundle. `None` if the name is unknown.
 pub(super) fn meta_attribute_support(name: &str) -> Option<NameSupport> {
-    const META: SupportTable = &[
+    const META_ATTRIBUTES: SupportTable = &[
         (&["priority", "resource-stickiness", "migration-threshold"], Imported(Score)),
         (&["clone-max", "clone-node-max", "clone-min"], Imported(Score)),
         (&["promoted-max", "master-max", "promoted-node-max", "master-node-max"], Imported(Score)),
@@ -100,21 +101,22 @@ pub(super) fn meta_attribute_support(name: &str) -> Option<NameSupport> {
         (&["is-managed", "maintenance", "allow-migrate", "allow-unhealthy-nodes", "critical"], Imported(Boolean)),
         (&["notify", "interleave", "ordered", "globally-unique", "promotable", "collocated"], Imported(Boolean)),
         (&["failure-timeout"], Imported(Duration)),
-        // Settings of a connection. They do not change a plan.
+        // The network settings of the connection to a guest node. They do not change a plan.
         (&["remote-port", "remote-addr", "remote-connect-timeout"], Harmless),
         (&["remote-allow-migrate"], Imported(Boolean)),
-        // Only people and their tools read these.
+        // A description is only for people.
         (&["description"], Harmless),
-        // Pacemaker itself ignores these since 2.0.
+        // Pacemaker itself has ignored these settings since version 2.0.
         (&["resource-failure-stickiness", "resource_stickiness", "is_managed", "target_role"], Harmless),
         (&["restart-type"], Unsupported),
     ];
-    lookup(META, name)
+    lookup(META_ATTRIBUTES, name)
 }
 
-/// Settings of an operation: its attributes, its meta-attributes, defaults of operations.
+/// How the import treats a setting of an operation, whether it is an attribute, a meta-attribute or in `op_defaults`.
+/// `None` if the name is unknown.
 pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
-    const OPERATION: SupportTable = &[
+    const OPERATION_SETTINGS: SupportTable = &[
         (&["name", "on-fail", "role"], Imported(Text)),
         (&["interval", "timeout"], Imported(Duration)),
         (&["enabled"], Imported(Boolean)),
@@ -122,7 +124,7 @@ pub(super) fn op_setting_support(name: &str) -> Option<NameSupport> {
         (&["start-delay", "interval-origin", "record-pending", "prereq"], Harmless),
         (&["requires"], Unsupported),
     ];
-    lookup(OPERATION, name)
+    lookup(OPERATION_SETTINGS, name)
 }
 
 /// The attributes and the children that an element may have.
@@ -204,7 +206,7 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
         }
         "attributes" => ElementSchema::new(&[], &["nvpair"]),
         "nvpair" => ElementSchema::new(&["value"], &[]),
-        // The readers of these elements check their children.
+        // The code that reads the resources reports their unknown children.
         "resources" => ElementSchema::new(&[], &["primitive", "group", "clone", "master", "bundle", "template"]),
         "primitive" | "template" => ElementSchema::new(
             &["class", "provider", "type", "template"],
@@ -273,7 +275,7 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
         "date_expression" => ElementSchema::new(&["operation", "start", "end"], &["duration", "date_spec"]),
         "duration" => ElementSchema::new(&["seconds", "minutes", "hours", "days", "weeks", "months", "years"], &[]),
         "date_spec" => ElementSchema {
-            // Pacemaker itself does not read it.
+            // Pacemaker itself ignores the `moon` attribute.
             harmless_attrs: &["moon"],
             ..ElementSchema::new(
                 &[
@@ -296,13 +298,12 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
         "status" => ElementSchema::new(&[], &["node_state", "tickets"]),
         "tickets" => ElementSchema::new(&[], &["ticket_state"]),
         "ticket_state" => ElementSchema {
-            // Notes of the ticket manager for its own use.
+            // Only the ticket manager (booth) uses these attributes.
             harmless_attrs: &["last-granted", "owner", "expires", "term", "booth-cfg-name"],
             ..ElementSchema::new(&["granted", "standby"], &[])
         },
         "node_state" => ElementSchema {
-            // Some name the part of Pacemaker that wrote the entry. The others are older forms of the attributes that
-            // are read.
+            // These attributes are debugging information, or are older forms of attributes that the import reads.
             harmless_attrs: &[
                 "ha",
                 "crm-debug-origin",
@@ -320,8 +321,8 @@ pub(super) fn element_schema(tag: &str) -> Option<ElementSchema> {
         },
         "transient_attributes" => ElementSchema::new(&[], SETTING_BLOCKS),
         "lrm" => ElementSchema::new(&[], &["lrm_resources", "lrm_agents"]),
-        // Histories are by far the largest part of a CIB. The import reads the results, the digests of parameters and
-        // the partners of migrations. Times, durations, the planner and the printed output are harmless.
+        // Operation histories are by far the largest part of a CIB. The import reads their results, parameter digests
+        // and migration peers. Their other attributes, such as durations and agent output, cannot change a plan.
         "lrm_resources" => ElementSchema::new(&[], &["lrm_resource"]),
         "lrm_resource" => ElementSchema {
             harmless_attrs: &["container", "version"],
