@@ -2,8 +2,8 @@
 //!
 //! Names (`ocf:PROVIDER:TYPE`, `fence_…`) → [`AgentCatalogue`]. An agent is installed if its file is in one of the
 //! agents' directories and is executable. Only the named agents are run for their metadata: a few at a time, each with
-//! a time-out. The answer is kept until the agent's file changes. If an agent does not answer, it has no metadata, and
-//! nothing is checked against it.
+//! a time-out. The metadata is cached until the agent's file changes. If an agent does not answer, it has no metadata,
+//! and nothing is checked against it.
 
 use super::metadata;
 use super::ocf;
@@ -23,7 +23,7 @@ const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
 /// services.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
-/// The directories of agents, and the metadata read so far. Clones share this metadata.
+/// Finds the agents that are installed on this machine, and caches their metadata. Cloned values share one cache.
 #[derive(Clone)]
 pub struct Catalogue {
     ocf_root: PathBuf,
@@ -32,11 +32,11 @@ pub struct Catalogue {
 }
 
 /// Modification time and size of an agent's file. If either changes, the metadata is read again.
-type AgentFileStamp = (SystemTime, u64);
+type MtimeAndSize = (SystemTime, u64);
 
-type MetadataCache = BTreeMap<PathBuf, (AgentFileStamp, Arc<AgentMetadata>)>;
+type MetadataCache = BTreeMap<PathBuf, (MtimeAndSize, Arc<AgentMetadata>)>;
 
-/// Reads the catalogue once and keeps nothing: see [`Catalogue::read`].
+/// Like [`Catalogue::read`], for a caller that reads only once and needs no cache.
 pub async fn read_catalogue(names: &BTreeSet<String>, ocf_root: &Path, fence_dirs: &[PathBuf]) -> AgentCatalogue {
     Catalogue::new(ocf_root.to_owned(), fence_dirs.to_vec()).read(names).await
 }
@@ -64,14 +64,14 @@ impl Catalogue {
     /// The metadata of one agent. None if the agent is not installed or does not answer.
     pub async fn metadata(&self, name: &str) -> Option<Arc<AgentMetadata>> {
         let path = self.agent_path(name)?;
-        let stamp = file_stamp(&path)?;
-        if let Some((cached_stamp, metadata)) = self.lock_cache().get(&path)
-            && *cached_stamp == stamp
+        let file_version = mtime_and_size(&path)?;
+        if let Some((cached_file_version, metadata)) = self.lock_cache().get(&path)
+            && *cached_file_version == file_version
         {
             return Some(metadata.clone());
         }
         let metadata = Arc::new(self.query_metadata(name, &path).await?);
-        self.lock_cache().insert(path, (stamp, metadata.clone()));
+        self.lock_cache().insert(path, (file_version, metadata.clone()));
         Some(metadata)
     }
 
@@ -117,7 +117,7 @@ impl Catalogue {
             env.insert("OCF_RESOURCE_TYPE".into(), name);
             env.insert("OCF_RESOURCE_PROVIDER".into(), provider);
         }
-        let finished = process::run(Program {
+        let program_result = process::run(Program {
             path: path.to_owned(),
             args: args.iter().map(|arg| (*arg).to_owned()).collect(),
             env,
@@ -129,8 +129,8 @@ impl Catalogue {
             journal_file: None,
         })
         .await;
-        let why = match finished.status {
-            ExecStatus::Exited(0) => match metadata::parse(&finished.output) {
+        let why = match program_result.status {
+            ExecStatus::Exited(0) => match metadata::parse(&program_result.output) {
                 Ok(metadata) => return Some(metadata),
                 Err(error) => error.to_string(),
             },
@@ -154,7 +154,7 @@ fn is_executable(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|meta| meta.is_file() && meta.permissions().mode() & 0o111 != 0)
 }
 
-fn file_stamp(path: &Path) -> Option<AgentFileStamp> {
+fn mtime_and_size(path: &Path) -> Option<MtimeAndSize> {
     let meta = fs::metadata(path).ok()?;
     Some((meta.modified().ok()?, meta.len()))
 }

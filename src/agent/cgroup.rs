@@ -10,9 +10,10 @@
 //! cgroup when the unit stops or restarts, and a restart of hafen must not disturb the services. systemd does not touch
 //! cgroups that it did not create. hafen enables no controllers in its cgroups.
 //!
-//! `su` and `runuser` move a service into the scope of a login session, and may clear its environment. It stays there,
-//! because logind removes the shared memory of a user without a session. It is recognised by its timer slack, which
-//! every child inherits and PAM leaves alone: each cgroup has a value of its own, a little above the usual one.
+//! `su` and `runuser` move a service into the scope of a login session, and may clear its environment. hafen leaves the
+//! service in that scope, because logind removes the shared memory of a user without a session. hafen recognises such a
+//! service by its timer slack (prctl(2)), which every child inherits and PAM does not change. The processes of each
+//! cgroup get their own timer slack, a little above the kernel's default.
 //!
 //! Without cgroup v2, or without write access to it, everything works, but only the next monitor detects that a service
 //! died. The log says so once.
@@ -34,28 +35,31 @@ const DEFAULT_TIMER_SLACK_NS: u32 = 50_000;
 /// The cgroup of all login sessions.
 const SESSIONS_CGROUP: &str = "user.slice";
 
-/// The cgroup that an action enters.
+/// An open cgroup that the process of an action moves itself into.
 pub struct CgroupHandle {
-    /// Its `cgroup.procs`, open for writing.
+    /// The cgroup's `cgroup.procs` file, open for writing.
     pub procs_file: File,
-    /// The timer slack that marks its processes.
+    /// The timer slack (prctl(2)) in nanoseconds that the process sets for itself. The value identifies the process and
+    /// its children even after `su` has moved them to another cgroup.
     pub timer_slack: u32,
 }
 
-/// The directory that holds the cgroups of all instances. None if there is no cgroup v2.
+/// The cgroups of all instances on this node.
 pub struct Cgroups {
+    /// The directory that holds one cgroup per instance. None if there is no cgroup v2.
     base_dir: Option<PathBuf>,
-    warn_once: Once,
+    unavailable_warning: Once,
 }
 
 impl Cgroups {
-    /// Uses the given directory, or finds one. `key` is the data directory: it separates several daemons on one kernel.
+    /// Puts the cgroups below `configured_dir`, or by default below the cgroup v2 mount. The default path contains a
+    /// hash of `data_dir`, so that several daemons on one kernel do not collide.
     pub fn new(configured_dir: Option<PathBuf>, data_dir: &Path) -> Self {
         let base_dir = configured_dir.or_else(|| {
             let digest = Digest::of(data_dir.as_os_str().as_encoded_bytes());
             Some(mount_point()?.join("hafen").join(digest.short()))
         });
-        let cgroups = Self { base_dir, warn_once: Once::new() };
+        let cgroups = Self { base_dir, unavailable_warning: Once::new() };
         match &cgroups.base_dir {
             None => cgroups.warn_unavailable(None, &io::Error::from(io::ErrorKind::NotFound)),
             Some(base_dir) => match fs::create_dir_all(base_dir) {
@@ -77,9 +81,9 @@ impl Cgroups {
             | ActionKind::Reload => "run",
             ActionKind::Probe | ActionKind::Monitor | ActionKind::Stop | ActionKind::MigrateTo => "op",
         });
-        let opened =
+        let open_result =
             fs::create_dir_all(&dir).and_then(|()| OpenOptions::new().write(true).open(dir.join("cgroup.procs")));
-        let procs_file = opened.inspect_err(|error| self.warn_unavailable(Some(&dir), error)).ok()?;
+        let procs_file = open_result.inspect_err(|error| self.warn_unavailable(Some(&dir), error)).ok()?;
         Some(CgroupHandle { procs_file, timer_slack: timer_slack_of(&dir) })
     }
 
@@ -89,7 +93,7 @@ impl Cgroups {
     }
 
     /// The cgroup that holds all processes of the instance.
-    pub fn top_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
+    pub fn instance_cgroup_dir(&self, instance: &InstanceId) -> Option<PathBuf> {
         self.instance_dir(instance)
     }
 
@@ -105,7 +109,7 @@ impl Cgroups {
     }
 
     fn warn_unavailable(&self, folder: Option<&Path>, error: &io::Error) {
-        self.warn_once.call_once(|| {
+        self.unavailable_warning.call_once(|| {
             let folder = folder.map(|folder| folder.display().to_string());
             tracing::warn!(folder, %error, "no cgroup v2: a service that dies is noticed by its next monitor only");
         });
@@ -157,13 +161,14 @@ pub fn pids_in(dir: &Path) -> BTreeSet<i32> {
     pids
 }
 
-/// Two cgroups may get the same mark. So it only decides when a monitor runs, and never what is killed.
+/// The timer slack that marks the processes of the cgroup `dir`, derived from a hash of the path. Two cgroups may get
+/// the same value. So the value is used only to trigger a monitor, and never to choose processes to kill.
 fn timer_slack_of(dir: &Path) -> u32 {
     let [high, low, ..] = Digest::of(dir.as_os_str().as_encoded_bytes()).0;
     DEFAULT_TIMER_SLACK_NS + 1 + u32::from(u16::from_be_bytes([high, low]))
 }
 
-/// The processes that began in a cgroup and are in login sessions now.
+/// The processes that started in the cgroup `dir` and were then moved to a login session, for example by `su`.
 fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
     let timer_slack = timer_slack_of(dir).to_string();
     let mut pids = mount_point().map(|mount| pids_in(&mount.join(SESSIONS_CGROUP))).unwrap_or_default();
@@ -173,8 +178,8 @@ fn pids_in_login_sessions(dir: &Path) -> BTreeSet<i32> {
     pids
 }
 
-/// The processes of an instance whose parent is none of its processes. If one of them ends, the service has ended, not
-/// only a worker of it.
+/// The roots of the process trees in the cgroup `dir`: the processes whose parent does not belong to the instance. If
+/// such a process exits, the service itself has ended, and not only one of its workers.
 pub fn main_pids(dir: &Path) -> BTreeSet<i32> {
     let pids = &pids_in(dir) | &pids_in_login_sessions(dir);
     let processes = pids.iter().filter_map(|pid| ProcessInfo::read(*pid));

@@ -16,10 +16,10 @@ const MAX_ERROR_LINES: usize = 3;
 pub enum CommandFailure {
     #[error("it did not end in time")]
     TimedOut,
-    /// It printed nothing.
+    /// The program printed nothing. Holds its exit code.
     #[error("it exited with {0}")]
     ExitCode(i32),
-    /// Holds the last lines that it printed.
+    /// The last lines that the program printed.
     #[error("{0}")]
     Output(String),
 }
@@ -37,11 +37,11 @@ impl CommandFailure {
 
 /// A program with a minimal environment. `command` is its name, followed by its arguments.
 pub fn program(command: &[impl AsRef<str>], timeout: Duration) -> Program {
-    let mut words = command.iter().map(|word| word.as_ref().to_owned());
+    let mut command_words = command.iter().map(|word| word.as_ref().to_owned());
     let env = [("PATH", SEARCH_PATH), ("LC_ALL", "C.UTF-8"), ("HOME", "/root")];
     Program {
-        path: words.next().unwrap_or_default().into(),
-        args: words.collect(),
+        path: command_words.next().unwrap_or_default().into(),
+        args: command_words.collect(),
         env: env.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
         stdin: None,
         timeout,
@@ -54,11 +54,11 @@ pub fn program(command: &[impl AsRef<str>], timeout: Duration) -> Program {
 
 /// Runs a program, and kills the processes that survive its time-out.
 pub async fn run(program: Program) -> ProgramResult {
-    let finished = process::run(program).await;
-    for survivor in &finished.survivors {
+    let program_result = process::run(program).await;
+    for survivor in &program_result.survivors {
         survivor.kill(Signal::SIGKILL);
     }
-    finished
+    program_result
 }
 
 /// Runs a future on the daemon's runtime, and waits for it. For threads that may block.
@@ -66,7 +66,8 @@ pub fn block_on<T: Send + 'static>(future: impl Future<Output = T> + Send + 'sta
     let runtime = tokio::runtime::Handle::current();
     match runtime.block_on(runtime.spawn(future)) {
         Ok(output) => output,
-        // The daemon is shutting down. Returning an error would record that as a failure of the files or the guest.
+        // The task was cancelled because the daemon is shutting down, or it panicked. Unwind here too: an error result
+        // would be recorded as a failure of the file set or the guest.
         Err(error) => std::panic::resume_unwind(Box::new(error)),
     }
 }

@@ -9,12 +9,12 @@
 //! of the machine may be left, neither in RAM nor saved to disk. So if the machine was off before, and may have been
 //! saved to disk, it is switched on first, which uses up the saved memory.
 //!
-//! Not here: levels, attempts, trust, and what a reading is evidence of. Requests for the agent `redfish` go to the
-//! module `redfish`; `watchdog` is not a fence agent. Agents that leave the power on are refused, whatever they would
-//! answer.
+//! Not here: fencing levels, fencing attempts, how far a device is trusted, and what a power reading proves. Requests
+//! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that leave the power on
+//! are refused, whatever they would answer.
 
 use super::catalogue::Catalogue;
-use super::journal::{Journal, JournalledOp, OperationJournal};
+use super::journal::{JournalPolicy, JournalledOp, OperationJournal};
 use super::ocf::{SEARCH_PATH, inherited_variables, redact, secret_values};
 use super::process::{self, OutputCapture, Program, ProgramResult};
 use super::redfish;
@@ -32,14 +32,14 @@ use zeroize::Zeroizing;
 /// it.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// Pause between two readings while a machine goes off. ACPI and BMCs take from a few milliseconds to seconds.
-const VERIFY_PAUSE: Duration = Duration::from_millis(100);
+const POWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a device may still read on after `off` succeeded, before `off` is sent again.
-const VERIFY_TIMEOUT: Duration = Duration::from_secs(10);
+const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much output is kept, for all tries together.
-const OUTPUT_LIMIT: usize = process::CAPTURE_LIMIT;
-/// A failure quotes at most this many characters of the agent's output, because the log keeps it.
+const MAX_OUTPUT_BYTES: usize = process::CAPTURE_LIMIT;
+/// The most characters of the agent's output that an error message quotes. The message is stored in the Raft log.
 const MAX_ERROR_CHARS: usize = 200;
-/// The parameters for the time-outs within an agent.
+/// The parameters that configure a fence agent's own internal time-outs.
 const AGENT_TIMEOUT_PARAMS: [&str; 4] = ["power_timeout", "shell_timeout", "login_timeout", "disable_timeout"];
 
 /// One request to one device about one node.
@@ -49,8 +49,8 @@ pub struct FenceAgentRequest {
     pub device: FencingDevice,
     pub target: NodeId,
     pub action: FenceAgentAction,
-    /// The time for everything except the device's `delay`. The delay comes first, and only for
-    /// [`FenceAgentAction::Off`].
+    /// The time-out of the whole request, including retries. It starts after the device's `delay`, which applies only
+    /// to [`FenceAgentAction::Off`].
     pub timeout: Duration,
 }
 
@@ -85,14 +85,14 @@ pub enum FenceReading {
     /// The request succeeded, and no power state was read.
     Done,
     Failed(String),
-    /// The time was up. It is unknown whether the device did anything.
+    /// The time-out expired. It is unknown whether the device did anything.
     TimedOut,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FenceReport {
     pub reading: FenceReading,
-    /// The end of the agent's output, without secrets. It stays on this node.
+    /// The last part of the agent's output, with secrets redacted. It is not sent to other nodes.
     pub output: String,
     pub duration: Duration,
 }
@@ -156,7 +156,7 @@ impl std::fmt::Display for AgentFailure {
     }
 }
 
-/// Runs the agent as often as necessary, within the time-out.
+/// Carries out a fencing request. This may run the fence agent several times, to retry and to verify the power state.
 pub(super) async fn run(
     request: FenceAgentRequest,
     catalogue: &Catalogue,
@@ -189,7 +189,8 @@ pub(super) async fn run(
     FenceReport { reading, output: session.output, duration: started_at.elapsed() }
 }
 
-/// Handles a request by Redfish, without an agent. It needs no journal entry: an HTTP request ends with the daemon.
+/// Carries out a request with the built-in Redfish client. Unlike an agent's process, an HTTP request cannot outlive
+/// the daemon, so it needs no entry in the operation journal.
 async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: &Path) -> FenceReport {
     let (reading, output) = match secrets::decrypt_all(&request.device.secrets, key_file) {
         Err(error) => (FenceError::Secret(error).into(), String::new()),
@@ -204,12 +205,12 @@ async fn run_redfish(request: FenceAgentRequest, started_at: Instant, key_file: 
     FenceReport { reading, output, duration: started_at.elapsed() }
 }
 
-/// The runs of an agent for one request.
+/// The state that all runs of a fence agent for one request share.
 struct FenceAgentSession<'a> {
     request: &'a FenceAgentRequest,
     journal: Arc<OperationJournal>,
     path: PathBuf,
-    /// None if the agent prints no metadata. It is then used like most agents.
+    /// The agent's metadata. None if it prints none: it is then assumed to support all actions and parameters.
     metadata: Option<Arc<AgentMetadata>>,
     /// The lines for standard input, without `action`.
     input: Zeroizing<String>,
@@ -235,7 +236,7 @@ impl<'a> FenceAgentSession<'a> {
         }
         let path = catalogue.agent_path(agent).ok_or_else(|| FenceError::NotInstalled { agent: agent.clone() })?;
         let metadata = catalogue.metadata(agent).await;
-        // An agent without metadata is used like most agents. If it cannot read the power state, `status` fails.
+        // An agent without metadata is assumed to support `status`. If it does not, that action fails later.
         if metadata.as_ref().is_some_and(|metadata| !metadata.can_read_power_state()) {
             return Err(FenceError::CannotReadPower { agent: agent.clone() });
         }
@@ -293,8 +294,9 @@ impl<'a> FenceAgentSession<'a> {
         self.last_output.to_ascii_lowercase().contains("success: already off")
     }
 
-    /// Switches on a machine that is off and may have been saved to disk. Otherwise it could resume later with all that
-    /// it ran, after its services were started elsewhere. A device that never reads on proves nothing.
+    /// Switches on a machine that is off but may be hibernated, so that the following `off` destroys its memory.
+    /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
+    /// never reads on.
     async fn power_on_if_hibernated(&mut self) -> Result<(), FenceReading> {
         if !self.request.device.may_keep_memory() || self.read_power().await != FenceReading::PoweredOff {
             return Ok(());
@@ -304,25 +306,25 @@ impl<'a> FenceAgentSession<'a> {
             ExecStatus::TimedOut => return Err(FenceReading::TimedOut),
             status => return Err(FenceError::WakeUpFailed(self.agent_failure(FenceAgentAction::On, status)).into()),
         }
-        let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
+        let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         while self.read_power().await != FenceReading::PoweredOn {
             if Instant::now() >= verify_deadline.min(self.deadline) {
                 return Err(FenceError::WakeUpHadNoEffect.into());
             }
-            tokio::time::sleep(VERIFY_PAUSE).await;
+            tokio::time::sleep(POWER_POLL_INTERVAL).await;
         }
         Ok(())
     }
 
-    /// Reads the power state until it is no longer on, or [`VERIFY_TIMEOUT`] has passed.
+    /// Reads the power state until it is no longer on, or [`POWER_CHANGE_TIMEOUT`] has passed.
     async fn verify_off(&mut self) -> FenceReading {
-        let verify_deadline = Instant::now() + VERIFY_TIMEOUT;
+        let verify_deadline = Instant::now() + POWER_CHANGE_TIMEOUT;
         loop {
             let reading = self.read_power().await;
             if reading != FenceReading::PoweredOn || Instant::now() >= verify_deadline {
                 return reading;
             }
-            tokio::time::sleep(VERIFY_PAUSE).await;
+            tokio::time::sleep(POWER_POLL_INTERVAL).await;
         }
     }
 
@@ -377,11 +379,11 @@ impl<'a> FenceAgentSession<'a> {
             action: action.as_str().to_owned(),
         };
         let journal = match action {
-            FenceAgentAction::On | FenceAgentAction::Off => Journal::Write,
-            FenceAgentAction::Status | FenceAgentAction::Monitor => Journal::Skip,
+            FenceAgentAction::On | FenceAgentAction::Off => JournalPolicy::Write,
+            FenceAgentAction::Status | FenceAgentAction::Monitor => JournalPolicy::Skip,
         };
         let (entry, journal_file) = match self.journal.begin_if(journal, op) {
-            Ok(begun) => begun.unzip(),
+            Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => {
                 self.record_output(action, &error.to_string());
                 return ExecStatus::NotRun;
@@ -410,8 +412,8 @@ impl<'a> FenceAgentSession<'a> {
         self.last_output = redact(output.to_owned(), &self.secrets);
         // Writing to a String does not fail.
         let _ = writeln!(self.output, "{}: {}", action.as_str(), self.last_output);
-        if self.output.len() > OUTPUT_LIMIT {
-            let cut_index = self.output.len() - OUTPUT_LIMIT;
+        if self.output.len() > MAX_OUTPUT_BYTES {
+            let cut_index = self.output.len() - MAX_OUTPUT_BYTES;
             let cut_index =
                 (cut_index..self.output.len()).find(|index| self.output.is_char_boundary(*index)).unwrap_or(0);
             self.output.drain(..cut_index);
@@ -440,13 +442,13 @@ fn error_line(output: &str) -> String {
     line.trim().chars().take(MAX_ERROR_CHARS).collect()
 }
 
-/// Whether an agent takes a parameter. One without metadata is assumed to take all.
+/// Whether an agent accepts a parameter. An agent without metadata is assumed to accept every parameter.
 fn takes_parameter(metadata: Option<&AgentMetadata>, name: &str) -> bool {
     metadata.is_none_or(|metadata| metadata.parameters.contains_key(name))
 }
 
-/// The lines for standard input, without `action`. The node's name goes into the parameter that the agent declares for
-/// it. Values from the manifest take precedence.
+/// Builds the `key=value` lines for the fence agent's standard input, except for `action`. The node's name goes into
+/// the parameter that the agent declares for it. Values from the manifest take precedence.
 fn build_stdin(
     request: &FenceAgentRequest,
     metadata: Option<&AgentMetadata>,
@@ -456,15 +458,15 @@ fn build_stdin(
     let plug = device.targets.get(&request.target).map_or(request.target.as_str(), String::as_str);
     let mut lines: BTreeMap<&str, &str> = BTreeMap::new();
 
-    // `plug` replaces `port`. Agents that know `plug` declare both.
+    // Prefer the parameter `plug` to its deprecated name `port`. Agents that know `plug` declare both.
     if let Some(name) = ["plug", "port"].into_iter().find(|name| takes_parameter(metadata, name)) {
         lines.insert(name, plug);
     }
     if takes_parameter(metadata, "nodename") {
         lines.insert("nodename", plug);
     }
-    // As under Pacemaker, only the device's time-out counts: the agent's own ones are too short for slow BMCs. This
-    // would also override those that the manifest sets.
+    // Disable the agent's internal time-outs, as Pacemaker does: they are too short for slow BMCs. If the manifest sets
+    // one of these time-outs, do not disable them, because its value would be ignored.
     let sets_agent_timeout =
         device.params.keys().any(|name| AGENT_TIMEOUT_PARAMS.contains(&name.replace('-', "_").as_str()));
     if metadata.is_some() && takes_parameter(metadata, "disable_timeout") && !sets_agent_timeout {
@@ -641,7 +643,7 @@ esac
         let dir = tempfile::tempdir().unwrap();
         // The first `off` fails and fills the output. The machine is saved to disk before the second one.
         let off_script = format!(
-            "[ -e $D/once ] || {{ touch $D/once; yes | head -c {OUTPUT_LIMIT}; exit 1; }}; \
+            "[ -e $D/once ] || {{ touch $D/once; yes | head -c {MAX_OUTPUT_BYTES}; exit 1; }}; \
          touch $D/isoff; echo 'Success: Already OFF'"
         );
         write_agent(dir.path(), &off_script, ALL_ACTIONS);

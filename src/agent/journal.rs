@@ -1,11 +1,11 @@
-//! A record on disk of the operations that run on this node. After a restart, the daemon reads from it what the earlier
-//! daemon left running.
+//! A record on disk of the operations that run on this node. After a restart, the daemon reads it to find the programs
+//! that are still running.
 //!
 //! Each action except monitors has a file `DATA_DIR/journal/…` while it runs. The file has two lines: a line of JSON
 //! that describes the operation, written before the program starts, and the program's own `/proc` line (process id,
 //! start time). The child writes the second line itself before it executes the program.
-//! [`OperationJournal::clean_up_interrupted`] ends the operations of earlier daemons, waits for their end, and returns
-//! their entries.
+//! [`OperationJournal::clean_up_interrupted`] ends the operations of earlier runs of the daemon, waits for their end,
+//! and returns their entries.
 //!
 //! Invariants: no program runs whose process id is not in its file (a child whose daemon dies before that line is
 //! complete dies with it). hafen ends a process only if its id *and* its start time match the file, on the same boot.
@@ -25,7 +25,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Time between SIGTERM and SIGKILL for an operation that an earlier daemon left running.
+/// Time between SIGTERM and SIGKILL for an operation that an earlier run of the daemon left running.
 const SIGTERM_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed process may take to go away before it is reported as stuck.
 const SIGKILL_TIMEOUT: Duration = Duration::from_secs(5);
@@ -63,8 +63,8 @@ pub struct InterruptedOp {
     pub fate: InterruptedOpFate,
 }
 
-/// What happened to an operation of an earlier daemon. Except for `NeverRan`, it is unknown whether the operation had
-/// its effect.
+/// What happened to an operation that was running when the daemon died. Except for `NeverRan`, it is unknown whether
+/// the operation had its effect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum InterruptedOpFate {
     /// The daemon died before the program was executed.
@@ -82,24 +82,25 @@ pub enum InterruptedOpFate {
 #[error("failed to write the journal: {0}")]
 pub struct JournalWriteError(pub std::io::Error);
 
-/// Whether an operation gets a journal entry. One that only reads needs none, because the next daemon need not end it.
+/// Whether an operation is recorded in the journal. A read-only operation is not, because a restarted daemon need not
+/// kill it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Journal {
+pub enum JournalPolicy {
     Write,
     Skip,
 }
 
-impl Journal {
+impl JournalPolicy {
     pub fn for_action(kind: ActionKind) -> Self {
         if matches!(kind, ActionKind::Probe | ActionKind::Monitor) { Self::Skip } else { Self::Write }
     }
 }
 
-/// The directory of the entries, and the current boot.
+/// Records each running operation in a file, so that a restarted daemon can find and kill its process.
 pub struct OperationJournal {
     dir: PathBuf,
     boot_id: String,
-    counter: AtomicU64,
+    next_sequence_number: AtomicU64,
 }
 
 /// The journal entry of a running operation. Dropping this value keeps the file: call [`OpenJournalEntry::finish`] to
@@ -121,7 +122,7 @@ impl OperationJournal {
     pub fn open(dir: PathBuf) -> io::Result<Self> {
         fs::create_dir_all(&dir)?;
         let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
-        Ok(Self { dir, boot_id, counter: AtomicU64::new(0) })
+        Ok(Self { dir, boot_id, next_sequence_number: AtomicU64::new(0) })
     }
 
     /// The kernel's id of the present boot.
@@ -132,36 +133,37 @@ impl OperationJournal {
     /// Like [`Self::begin`], for an operation that may need no entry.
     pub fn begin_if(
         &self,
-        journal: Journal,
+        journal: JournalPolicy,
         op: JournalledOp,
     ) -> Result<Option<(OpenJournalEntry, File)>, JournalWriteError> {
         match journal {
-            Journal::Write => self.begin(op).map(Some).map_err(JournalWriteError),
-            Journal::Skip => Ok(None),
+            JournalPolicy::Write => self.begin(op).map(Some).map_err(JournalWriteError),
+            JournalPolicy::Skip => Ok(None),
         }
     }
 
-    /// Writes the first line, and returns the file to which the child must write the second line.
+    /// Creates the journal entry of an operation. Also returns the entry's file, to which the child process must append
+    /// its `/proc/self/stat` line.
     pub fn begin(&self, op: JournalledOp) -> io::Result<(OpenJournalEntry, File)> {
         let header =
             serde_json::to_string(&JournalHeader { boot: self.boot_id.clone(), op }).map_err(io::Error::other)?;
         loop {
-            let number = self.counter.fetch_add(1, Ordering::Relaxed);
-            let path = self.dir.join(format!("{}-{number}.json", std::process::id()));
+            let sequence_number = self.next_sequence_number.fetch_add(1, Ordering::Relaxed);
+            let path = self.dir.join(format!("{}-{sequence_number}.json", std::process::id()));
             match OpenOptions::new().append(true).create_new(true).open(&path) {
                 Ok(mut file) => {
                     writeln!(file, "{header}")?;
                     return Ok((OpenJournalEntry { path }, file));
                 }
-                // An earlier daemon with the same process id left this file, which happens mostly in containers. Keep
-                // it and take the next number.
+                // An earlier run of the daemon had the same process id and left this file, which happens mostly in
+                // containers. Keep the file, and try the next sequence number.
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 Err(error) => return Err(error),
             }
         }
     }
 
-    /// Ends all operations of earlier daemons in parallel and waits for their end. Call it before the first
+    /// Ends all operations of earlier runs of the daemon in parallel and waits for their end. Call it before the first
     /// [`Self::begin`]. Processes that an operation on an instance left behind are noted in `leftovers`.
     pub async fn clean_up_interrupted(&self, leftovers: &LeftoverProcesses) -> Vec<InterruptedOp> {
         let mut paths: Vec<PathBuf> = match fs::read_dir(&self.dir) {
@@ -172,9 +174,9 @@ impl OperationJournal {
             }
         };
         paths.sort();
-        let interrupted =
+        let interrupted_ops =
             futures_util::future::join_all(paths.iter().map(|path| self.clean_up_entry(path, leftovers))).await;
-        interrupted.into_iter().flatten().collect()
+        interrupted_ops.into_iter().flatten().collect()
     }
 
     async fn clean_up_entry(&self, path: &Path, leftovers: &LeftoverProcesses) -> Option<InterruptedOp> {
@@ -188,7 +190,8 @@ impl OperationJournal {
         };
         let fate = match lines.next().and_then(ProcessInfo::parse) {
             Some(process) => {
-                // Read the descendants while the process lives: until its end it adopts the orphans of its children.
+                // List the descendants before the kill. The process is a subreaper, so only while it lives are orphaned
+                // descendants still found below it.
                 let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
                 let fate = terminate_group(process).await;
                 if let JournalledOp::Action { instance, kind, .. } = &header.op
@@ -220,8 +223,8 @@ impl OpenJournalEntry {
     }
 
     /// Removes the entry when the operation has ended. If a killed process still lingers, waits for its end first.
-    pub fn finish_after_exit(self, lingering: Option<tokio::process::Child>) {
-        match lingering {
+    pub fn finish_after_exit(self, stuck_child: Option<tokio::process::Child>) {
+        match stuck_child {
             None => self.finish(),
             Some(mut child) => {
                 tracing::error!(pid = child.id(), "a killed agent has not gone away: it sleeps in the kernel");
@@ -262,7 +265,8 @@ impl ProcessInfo {
 
     /// Whether the process still runs. A zombie does not.
     pub fn is_alive(self) -> bool {
-        Self::read(self.pid).is_some_and(|current| current.started == self.started && !current.is_zombie)
+        Self::read(self.pid)
+            .is_some_and(|current_process| current_process.started == self.started && !current_process.is_zombie)
     }
 
     /// Sends a signal, unless the process id belongs to another process by now.
@@ -273,8 +277,8 @@ impl ProcessInfo {
     }
 }
 
-/// Ends the process group that this process leads. If the leader has already ended, the rest of the group is the
-/// service that it started, and must run on.
+/// Terminates the process group that this process leads. If the group leader has already exited, nothing is killed: the
+/// rest of the group is the service that it started, and must keep running.
 async fn terminate_group(process: ProcessInfo) -> InterruptedOpFate {
     // Open the descriptor before the check: it keeps referring to this process even if the id is reused.
     let Ok(pidfd) = pidfd_open(process.pid) else { return InterruptedOpFate::HadEnded };
@@ -285,7 +289,7 @@ async fn terminate_group(process: ProcessInfo) -> InterruptedOpFate {
     for (signal, timeout) in [(Signal::SIGTERM, SIGTERM_GRACE), (Signal::SIGKILL, SIGKILL_TIMEOUT)] {
         let _ = killpg(group, signal);
         if tokio::time::timeout(timeout, pidfd.readable()).await.is_ok() {
-            // Kill the rest of the group, which may have ignored SIGTERM. The kernel does not reuse the group's number
+            // Kill the rest of the group, which may have ignored SIGTERM. The kernel does not reuse the group's id
             // while a member lives.
             let _ = killpg(group, Signal::SIGKILL);
             return InterruptedOpFate::Killed;

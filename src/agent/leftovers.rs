@@ -29,18 +29,18 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How many processes a message names.
 const MAX_NAMED_PROCESSES: usize = 5;
 
-/// Holds the ids and names of the processes.
+/// The error for leftover processes that survived SIGKILL. Holds their ids and names.
 #[derive(Debug, thiserror::Error)]
 #[error("an earlier operation that was cut off has left processes that cannot be ended: {0}")]
 pub struct UnkillableProcesses(String);
 
-/// The interrupted operations of this boot, by instance.
+/// The processes that interrupted operations have left running since the last boot, by instance.
 pub struct LeftoverProcesses {
     dir: PathBuf,
     boot_id: String,
     /// The environment variable `HAFEN_SOCKET=…`, which marks the processes of this daemon's agents.
     socket_variable: String,
-    recorded: Mutex<BTreeMap<InstanceId, Vec<ProcessInfo>>>,
+    processes_by_instance: Mutex<BTreeMap<InstanceId, Vec<ProcessInfo>>>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -51,25 +51,28 @@ struct LeftoverRecord {
 }
 
 impl LeftoverProcesses {
-    /// `boot` is the kernel's boot id, because process ids are only valid on the same boot.
+    /// Loads the records in `dir`. Deletes those that do not match the kernel's `boot_id`, because process ids are
+    /// valid only within one boot.
     pub fn open(dir: PathBuf, boot_id: String, socket: &Path) -> std::io::Result<Self> {
         fs::create_dir_all(&dir)?;
-        let mut recorded = BTreeMap::new();
+        let mut processes_by_instance = BTreeMap::new();
         for entry in fs::read_dir(&dir)?.flatten() {
             let text = fs::read(entry.path()).unwrap_or_default();
             match serde_json::from_slice::<LeftoverRecord>(&text) {
-                Ok(record) if record.boot == boot_id => _ = recorded.insert(record.instance, record.processes),
+                Ok(record) if record.boot == boot_id => {
+                    _ = processes_by_instance.insert(record.instance, record.processes)
+                }
                 Ok(_) | Err(_) => _ = fs::remove_file(entry.path()),
             }
         }
         let socket_variable = format!("HAFEN_SOCKET={}", socket.display());
-        Ok(Self { dir, boot_id, socket_variable, recorded: Mutex::new(recorded) })
+        Ok(Self { dir, boot_id, socket_variable, processes_by_instance: Mutex::new(processes_by_instance) })
     }
 
     /// Notes that an operation on this instance was interrupted, and which processes outlived it.
     pub fn record(&self, instance: &InstanceId, processes: &[ProcessInfo]) {
-        let mut recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner);
-        let instance_processes = recorded.entry(instance.clone()).or_default();
+        let mut processes_by_instance = self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner);
+        let instance_processes = processes_by_instance.entry(instance.clone()).or_default();
         for process in processes {
             if !instance_processes.contains(process) {
                 instance_processes.push(*process);
@@ -80,17 +83,17 @@ impl LeftoverProcesses {
             instance: instance.clone(),
             processes: instance_processes.clone(),
         };
-        let serialized = serde_json::to_vec(&record).map_err(std::io::Error::other);
-        if let Err(error) = serialized.and_then(|text| fs::write(self.record_path(instance), text)) {
-            // This daemon keeps the note in memory. The next daemon has to find the processes by cgroup and
-            // environment.
+        let record_json = serde_json::to_vec(&record).map_err(std::io::Error::other);
+        if let Err(error) = record_json.and_then(|text| fs::write(self.record_path(instance), text)) {
+            // The record is still in memory. After a restart, the daemon can find the processes only by their cgroup
+            // and environment.
             tracing::warn!(%instance, %error, "failed to note that an operation was cut off");
         }
     }
 
     /// Whether an operation on this instance was interrupted since the last successful [`Self::terminate`].
     pub fn has_record(&self, instance: &InstanceId) -> bool {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner).contains_key(instance)
+        self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner).contains_key(instance)
     }
 
     /// Ends the processes that interrupted operations left behind for this instance. The error names the processes that
@@ -132,16 +135,18 @@ impl LeftoverProcesses {
     }
 
     fn find_processes(&self, instance: &InstanceId, cgroup: Option<&Path>) -> Vec<ProcessInfo> {
-        let recorded = self.recorded.lock().unwrap_or_else(PoisonError::into_inner).get(instance).cloned();
-        let living = recorded.unwrap_or_default().into_iter().filter(|process| process.is_alive());
-        let mut roots: BTreeSet<i32> = living.map(|process| process.pid).collect();
-        roots.extend(cgroup.map(cgroup::pids_in).unwrap_or_default());
-        roots.extend(self.pids_by_environment(instance));
+        let processes_by_instance =
+            self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner).get(instance).cloned();
+        let living_processes =
+            processes_by_instance.unwrap_or_default().into_iter().filter(|process| process.is_alive());
+        let mut root_pids: BTreeSet<i32> = living_processes.map(|process| process.pid).collect();
+        root_pids.extend(cgroup.map(cgroup::pids_in).unwrap_or_default());
+        root_pids.extend(self.pids_by_environment(instance));
         let own_pid = std::process::id() as i32;
-        roots.retain(|pid| *pid > 1 && *pid != own_pid);
-        let roots: Vec<i32> = roots.into_iter().collect();
-        let descendants = descendants_of(&roots).into_iter();
-        roots
+        root_pids.retain(|pid| *pid > 1 && *pid != own_pid);
+        let root_pids: Vec<i32> = root_pids.into_iter().collect();
+        let descendants = descendants_of(&root_pids).into_iter();
+        root_pids
             .iter()
             .filter_map(|pid| ProcessInfo::read(*pid))
             .chain(descendants)
@@ -158,7 +163,7 @@ impl LeftoverProcesses {
     }
 
     fn forget(&self, instance: &InstanceId) {
-        self.recorded.lock().unwrap_or_else(PoisonError::into_inner).remove(instance);
+        self.processes_by_instance.lock().unwrap_or_else(PoisonError::into_inner).remove(instance);
         let _ = fs::remove_file(self.record_path(instance));
     }
 
@@ -168,16 +173,16 @@ impl LeftoverProcesses {
 }
 
 /// All descendants of these processes, without the processes themselves.
-pub fn descendants_of(roots: &[i32]) -> Vec<ProcessInfo> {
+pub fn descendants_of(root_pids: &[i32]) -> Vec<ProcessInfo> {
     let mut children: BTreeMap<i32, Vec<ProcessInfo>> = BTreeMap::new();
     for process in all_pids().into_iter().filter_map(ProcessInfo::read) {
         children.entry(process.parent).or_default().push(process);
     }
     let mut descendants: Vec<ProcessInfo> = Vec::new();
-    let mut pending: Vec<i32> = roots.to_vec();
-    while let Some(pid) = pending.pop() {
+    let mut pending_pids: Vec<i32> = root_pids.to_vec();
+    while let Some(pid) = pending_pids.pop() {
         for child in children.remove(&pid).unwrap_or_default() {
-            pending.push(child.pid);
+            pending_pids.push(child.pid);
             descendants.push(child);
         }
     }
@@ -201,8 +206,12 @@ fn describe_processes(processes: &[ProcessInfo]) -> String {
         let name = fs::read_to_string(format!("/proc/{}/comm", process.pid)).unwrap_or_default();
         descriptions.push(format!("{} ({})", process.pid, name.trim()));
     }
-    let omitted = processes.len().saturating_sub(MAX_NAMED_PROCESSES);
-    if omitted == 0 { descriptions.join(", ") } else { format!("{} and {omitted} more", descriptions.join(", ")) }
+    let omitted_count = processes.len().saturating_sub(MAX_NAMED_PROCESSES);
+    if omitted_count == 0 {
+        descriptions.join(", ")
+    } else {
+        format!("{} and {omitted_count} more", descriptions.join(", "))
+    }
 }
 
 #[cfg(test)]
@@ -223,16 +232,16 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let socket = dir.path().join("socket").display().to_string();
         let (db, web) = (InstanceId::plain("db"), InstanceId::plain("web"));
-        let mut recorded = spawn_sleeper(&[]);
+        let mut processes_by_instance = spawn_sleeper(&[]);
         let mut marked = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", &socket)]);
         let mut other = spawn_sleeper(&[("HAFEN_INSTANCE", "web"), ("HAFEN_SOCKET", &socket)]);
         let mut foreign = spawn_sleeper(&[("HAFEN_INSTANCE", "db"), ("HAFEN_SOCKET", "/elsewhere")]);
-        open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(recorded.id() as i32).unwrap()]);
+        open_leftovers(dir.path()).record(&db, &[ProcessInfo::read(processes_by_instance.id() as i32).unwrap()]);
         let reopened = open_leftovers(dir.path());
         assert!(reopened.has_record(&db) && !reopened.has_record(&web), "the next daemon knows it, too");
         reopened.terminate(&web, None).await.unwrap();
         reopened.terminate(&db, None).await.unwrap();
-        assert!(recorded.wait().is_ok() && marked.wait().is_ok());
+        assert!(processes_by_instance.wait().is_ok() && marked.wait().is_ok());
         for child in [&mut other, &mut foreign] {
             assert!(child.try_wait().unwrap().is_none(), "it is not this instance's");
             child.kill().unwrap();

@@ -7,7 +7,7 @@
 //!
 //! Reading order: `process` (one child process: group, time-out, bounded output), `command` (helper programs),
 //! `journal` (records running operations on disk), `leftovers` (ends what interrupted operations leave behind),
-//! `presence` (which agents have run on this node), `cgroup` and `death_watch` (detect the end of a service at once),
+//! `presence` (which agents have run on this node), `cgroup` and `exit_watcher` (detect the end of a service at once),
 //! `ocf` (environment of an agent), `systemd`, `fence` and `redfish`, `catalogue` (which agents are installed), `shim`
 //! (Pacemaker's tools as agents call them), `files` (rendered files on this disk), `guest` (libvirt, volumes and DRBD),
 //! `runner` (connects all of these).
@@ -22,7 +22,7 @@
 pub mod catalogue;
 mod cgroup;
 mod command;
-mod death_watch;
+mod exit_watcher;
 pub mod fence;
 mod files;
 pub mod guest;
@@ -43,7 +43,7 @@ mod tests;
 mod watchdog;
 
 pub use catalogue::{Catalogue, read_catalogue};
-pub use death_watch::ProcessDeath;
+pub use exit_watcher::ProcessDeath;
 pub use fence::{FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
 pub use files::STORE_DIRECTORY as FILES_DIRECTORY;
 pub use journal::{InterruptedOp, InterruptedOpFate, JournalledOp};

@@ -40,12 +40,13 @@ pub fn parse(xml: &str) -> Result<AgentMetadata, MetadataError> {
     }
     for action in root.descendants().filter(|node| node.has_tag_name("action")) {
         if let Some(name) = action.attribute("name") {
-            let meta = ActionMeta {
+            let action_meta = ActionMeta {
                 timeout: action.attribute("timeout").and_then(parse_duration),
                 interval: action.attribute("interval").and_then(parse_duration),
             };
-            // Keep the first monitor: it is the plain one. Later monitors have a role or a depth.
-            metadata.actions.entry(name.to_owned()).or_insert(meta);
+            // An agent may list `monitor` several times. Keep the first entry: later ones are for a special role or
+            // depth.
+            metadata.actions.entry(name.to_owned()).or_insert(action_meta);
         }
     }
     Ok(metadata)

@@ -4,7 +4,7 @@
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
-//! `db:0` only if the clone is globally unique: agents use this name for cluster-wide attributes, which the copies of
+//! `db:0` only if the clone is globally unique: agents use this name for cluster-wide attributes, which the replicas of
 //! an anonymous clone share.
 
 use super::process::TRUNCATION_MARKER;
@@ -14,13 +14,15 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use zeroize::Zeroizing;
 
-/// From 3.10.0 on, agents set their promotion score with `crm_attribute --promotion`; below, with `crm_master`.
+/// The Pacemaker feature set that hafen reports to agents. From 3.10.0 on, agents set their promotion score with
+/// `crm_attribute --promotion`. With an older one they use `crm_master`.
 const CRM_FEATURE_SET: &str = "3.16.2";
-/// The search path behind the directory of the shims. Agents expect root's search path.
+/// Root's usual `PATH`, which agents expect. For OCF agents, hafen puts the directory of its replacements for
+/// Pacemaker's tools in front.
 pub const SEARCH_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// The directories and files of this node that an agent needs to know.
-pub struct OcfContext<'a> {
+pub struct OcfNodeContext<'a> {
     pub ocf_root: &'a Path,
     pub shim_dir: &'a Path,
     pub socket: &'a Path,
@@ -65,7 +67,7 @@ pub fn environment(
     request: &AgentRequest,
     provider: &str,
     name: &str,
-    ctx: &OcfContext<'_>,
+    ctx: &OcfNodeContext<'_>,
     secrets: &DecryptedSecrets,
 ) -> BTreeMap<String, String> {
     let mut env = base_environment(ctx.ocf_root, ctx.shim_dir);
@@ -128,7 +130,7 @@ pub fn environment(
     env
 }
 
-/// The environment of every program that hafen runs, also of metadata runs.
+/// The environment variables that every agent gets, even when it only prints its metadata.
 pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, String> {
     let mut env = BTreeMap::from([
         ("OCF_ROOT".to_owned(), ocf_root.display().to_string()),
@@ -175,14 +177,15 @@ fn set_clone_variables(clone: &CloneMeta, number: Option<u32>, set_meta: &mut im
     }
 }
 
-/// Which copies are active and which will be, in the variables of Pacemaker Explained, "Clone notifications".
+/// Sets the `notify_*` variables, which list the replicas of a clone that are active or about to change (Pacemaker
+/// Explained, "Clone notifications").
 fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, String)) {
-    if let Some((moment, operation)) = notice.announced_action {
-        let moment = match moment {
+    if let Some((phase, operation)) = notice.announced_action {
+        let phase = match phase {
             NotifyPhase::Before => "pre",
             NotifyPhase::After => "post",
         };
-        set_meta("notify_type", moment.to_owned());
+        set_meta("notify_type", phase.to_owned());
         set_meta("notify_operation", action_name(operation).to_owned());
     }
     let instances = &notice.instances;
@@ -202,16 +205,17 @@ fn set_notify_variables(notice: &NotifyData, set_meta: &mut impl FnMut(&str, Str
         set_meta(&format!("notify_{name}_uname"), join_names(list.iter().map(|(_, node)| node.to_string())));
     }
     set_meta("notify_inactive_resource", join_names(instances.inactive.iter().map(ToString::to_string)));
-    let available = join_names(instances.available.iter().map(ToString::to_string));
+    let available_nodes = join_names(instances.available.iter().map(ToString::to_string));
     for name in ["notify_available_uname", "notify_all_uname", "notify_all_hosts"] {
-        set_meta(name, available.clone());
+        set_meta(name, available_nodes.clone());
     }
 }
 
-/// Joins names as Pacemaker does. An empty list is one space, because agents compare with that.
+/// Joins names with spaces, as Pacemaker does. An empty list becomes a single space, because agents test for exactly
+/// that.
 fn join_names(names: impl Iterator<Item = String>) -> String {
-    let joined = names.collect::<Vec<_>>().join(" ");
-    if joined.is_empty() { " ".to_owned() } else { joined }
+    let joined_names = names.collect::<Vec<_>>().join(" ");
+    if joined_names.is_empty() { " ".to_owned() } else { joined_names }
 }
 
 /// The values of parameters whose names suggest a secret.
@@ -228,8 +232,8 @@ fn looks_like_secret(name: &str) -> bool {
     ["passw", "secret", "token", "credential", "apikey", "api_key"].iter().any(|keyword| name.contains(keyword))
 }
 
-/// Replaces the secrets in a text, also the rest of a secret where the text was cut off at its beginning or end. Very
-/// short secrets stay, because they occur in any text by chance.
+/// Replaces each secret in a text with asterisks. If the text was truncated in the middle of a secret, the remaining
+/// fragment is replaced too. Very short secrets stay, because they occur in any text by chance.
 pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
     let mut secrets: Vec<&str> = secrets.iter().map(|secret| secret.as_str()).collect();
     // Replace longer secrets first. If one secret is part of another, the rest of the longer one would stay visible.
@@ -238,8 +242,8 @@ pub fn redact(text: String, secrets: &[Zeroizing<String>]) -> String {
     secrets.into_iter().fold(text, |text, secret| redact_cut_ends(text.replace(secret, REDACTED), secret))
 }
 
-/// Covers a partial secret at either end of the text. Long output loses its beginning, and a killed program's output
-/// loses its end.
+/// Redacts a fragment of a secret at either end of the text. Such fragments occur because long output loses its
+/// beginning, and a killed program's output loses its end.
 fn redact_cut_ends(mut text: String, secret: &str) -> String {
     let split_points = secret.char_indices().map(|(index, _)| index).filter(|index| *index > 0);
     let text_start = if text.starts_with(TRUNCATION_MARKER) { TRUNCATION_MARKER.len() } else { 0 };
@@ -318,7 +322,7 @@ pub mod tests {
     }
 
     fn env_of(request: &AgentRequest) -> BTreeMap<String, String> {
-        let ctx = OcfContext {
+        let ctx = OcfNodeContext {
             ocf_root: Path::new("/usr/lib/ocf"),
             shim_dir: Path::new("/run/hafen/shims"),
             socket: Path::new("/var/lib/hafen/hafen.sock"),

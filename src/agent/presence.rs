@@ -52,9 +52,9 @@ impl AgentPresence {
     }
 }
 
-/// Decides between "not installed", which counts as stopped, and "not run". Only a probe of an instance without a claim
-/// may return "not installed". If the agent has run since the boot, its file must also have been missing for as long as
-/// the probe's time-out.
+/// The status to report when an agent's file is missing: "not installed", which counts as stopped, or "not run". Only a
+/// probe of an instance without a claim may return "not installed". If the agent has run since the boot, its file must
+/// also have been missing for as long as the probe's time-out.
 fn missing_agent_status(request: &AgentRequest, has_run: bool, missing_for: Duration) -> ExecStatus {
     let is_unclaimed_probe = request.kind == ActionKind::Probe && request.epoch.is_none();
     if is_unclaimed_probe && (!has_run || missing_for >= request.timeout) {

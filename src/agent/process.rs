@@ -33,25 +33,25 @@ use tokio::net::unix::pipe;
 use tokio::process::Child;
 use zeroize::Zeroizing;
 
-/// How much of an agent's output is kept. It is the end of the output, where the reason of a failure is.
+/// The most bytes of an agent's output that are kept. hafen keeps the end, where an agent says why it failed.
 pub const CAPTURE_LIMIT: usize = 64 * 1024;
 /// Marks output whose beginning was dropped.
 pub const TRUNCATION_MARKER: &str = "… (cut)\n";
 /// The limit for metadata, which is XML and must be complete. The longest metadata of Debian's agents has 40 KiB.
 pub const METADATA_LIMIT: usize = 1024 * 1024;
-/// Time between SIGTERM and SIGKILL for a group whose time is up. It is long enough for a shell's trap. Every second
-/// adds a second of outage, because fencing follows a stop that timed out.
+/// Time between SIGTERM and SIGKILL for a process group that has timed out. It is long enough for a shell's trap
+/// handler. It is kept short because fencing follows a stop that timed out, so this delay adds to the outage.
 const SIGTERM_GRACE: Duration = Duration::from_secs(1);
 /// How long a killed process may take to go away. A process in uninterruptible sleep, for example on a dead NFS server,
 /// takes longer.
 const SIGKILL_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often, and with which pause, hafen checks whether killed processes have gone: a tenth of a second in all.
+/// How many times hafen checks whether killed processes are gone. With [`EXIT_POLL_INTERVAL`], this takes 0.1 s in all.
 const EXIT_POLL_COUNT: u32 = 10;
 const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How much is read after the program ended. It is more than a pipe holds, and limited so that a daemon that keeps
-/// writing cannot delay the result.
-const DRAIN_LIMIT: usize = 1024 * 1024;
-/// How often, and with which pause, hafen tries again to execute a program file that is open for writing.
+/// The most bytes that are read from the output pipe after the program has exited. It is more than a pipe holds.
+/// Without a limit, a background process that keeps writing could delay the result.
+const MAX_DRAIN_BYTES: usize = 1024 * 1024;
+/// How many times hafen retries to execute a program file that is open for writing (ETXTBSY).
 const BUSY_FILE_RETRIES: u32 = 10;
 const BUSY_FILE_PAUSE: Duration = Duration::from_millis(10);
 const READ_CHUNK_BYTES: usize = 8 * 1024;
@@ -62,12 +62,13 @@ pub struct Program {
     pub args: Vec<String>,
     /// The whole environment. Nothing is inherited.
     pub env: BTreeMap<String, String>,
-    /// The text for standard input. None: `/dev/null`.
+    /// The text for standard input. With None, the program reads from `/dev/null`.
     pub stdin: Option<Zeroizing<String>>,
     pub timeout: Duration,
     pub capture: OutputCapture,
     pub cgroup: Option<CgroupHandle>,
-    /// The journal entry, open for appending.
+    /// The file of the operation's journal entry, open for appending. The child writes its process id and start time to
+    /// it.
     pub journal_file: Option<File>,
     /// A mount namespace to run in.
     pub mount_namespace: Option<File>,
@@ -124,31 +125,37 @@ pub async fn run(program: Program) -> ProgramResult {
     if let Some(input) = input {
         feed_stdin(&mut child, input);
     }
-    let mut tail = OutputTail::new(limit);
-    let (status, stuck_child) = match wait_for_exit(&pidfd, &mut pipe, &mut tail, timeout).await {
+    let mut output_tail = OutputTail::new(limit);
+    let (status, stuck_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
         WaitOutcome::Exited => (child.wait().await, None),
         WaitOutcome::TimedOut => {
-            // Read the descendants before the kill: until it dies, the program adopts the orphans of its children.
+            // List the descendants before the kill. The program is a subreaper, so only while it lives are orphaned
+            // descendants still found below it.
             let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
             let stuck_child = terminate_group(child, &pidfd).await;
-            drain(pipe, &mut tail);
+            drain(pipe, &mut output_tail);
             let survivors = wait_for_survivors(descendants).await;
-            return ProgramResult { status: ExecStatus::TimedOut, output: tail.into_text(), stuck_child, survivors };
+            return ProgramResult {
+                status: ExecStatus::TimedOut,
+                output: output_tail.into_text(),
+                stuck_child,
+                survivors,
+            };
         }
     };
-    drain(pipe, &mut tail);
+    drain(pipe, &mut output_tail);
     let status = match status.map(|status| (status.code(), status)) {
         Ok((Some(code), _)) => ExecStatus::Exited(code),
         Ok((None, status)) => {
-            tail.push(format!("\n(ended by signal {})", status.signal().unwrap_or(0)).as_bytes());
+            output_tail.push(format!("\n(ended by signal {})", status.signal().unwrap_or(0)).as_bytes());
             ExecStatus::Failed
         }
         Err(error) => {
-            tail.push(format!("\n(its exit status could not be read: {error})").as_bytes());
+            output_tail.push(format!("\n(its exit status could not be read: {error})").as_bytes());
             ExecStatus::Failed
         }
     };
-    ProgramResult { status, output: tail.into_text(), stuck_child, survivors: Vec::new() }
+    ProgramResult { status, output: output_tail.into_text(), stuck_child, survivors: Vec::new() }
 }
 
 /// Opens a descriptor that becomes readable when the process ends. Fails with ESRCH if there is no such process.
@@ -161,7 +168,7 @@ pub fn pidfd_open(pid: i32) -> io::Result<AsyncFd<OwnedFd>> {
         }
         OwnedFd::from_raw_fd(fd as i32)
     };
-    // SAFETY: the descriptor belongs to the AsyncFd, and is open for as long as that.
+    // SAFETY: the AsyncFd owns the descriptor, so the descriptor stays open as long as the AsyncFd exists.
     Ok(unsafe { AsyncFd::register_with_interest(fd, Interest::READABLE) }?)
 }
 
@@ -200,7 +207,7 @@ fn execute(program: Program) -> io::Result<(Child, io::PipeReader)> {
     let journal = program.journal_file.as_ref().map(AsRawFd::as_raw_fd);
     let mount_namespace = program.mount_namespace.as_ref().map(AsRawFd::as_raw_fd);
     let parent_pid = std::process::id() as i32;
-    // SAFETY: between fork and exec only system calls that are async-signal-safe, on memory of the stack.
+    // SAFETY: between fork and exec, `before_exec` makes only async-signal-safe system calls and does not allocate.
     unsafe { command.pre_exec(move || before_exec(parent_pid, cgroup, journal, mount_namespace)) };
     Ok((spawn_retrying_if_busy(&mut command)?, reader))
 }
@@ -222,15 +229,15 @@ fn spawn_retrying_if_busy(command: &mut tokio::process::Command) -> io::Result<C
     command.spawn()
 }
 
-/// Runs in the child. Until its journal entry is complete, the child dies together with the daemon, so that no program
-/// runs without a journal entry.
+/// Runs in the child between fork and exec. Until the child has written its process id to the operation journal, it is
+/// killed if the daemon dies. So no program runs that a restarted daemon could not find.
 fn before_exec(
     parent_pid: i32,
     cgroup: Option<(i32, u32)>,
     journal: Option<i32>,
     mount_namespace: Option<i32>,
 ) -> io::Result<()> {
-    // SAFETY: plain system calls; buffers outlive them.
+    // SAFETY: these are plain system calls, and every buffer outlives the call that uses it.
     unsafe {
         libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL);
         if libc::getppid() != parent_pid {
@@ -246,7 +253,8 @@ fn before_exec(
         libc::prctl(libc::PR_SET_CHILD_SUBREAPER, 1);
         // Services expect the usual umask, not the daemon's stricter one.
         libc::umask(0o022);
-        // Only the daemon is protected from the OOM killer. Otherwise a leaking service would outlive everything else.
+        // Reset the inherited `oom_score_adj`, which protects the daemon from the OOM killer. Otherwise the kernel
+        // would kill everything else before a service that leaks memory.
         let oom_score_fd = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
         libc::write(oom_score_fd, c"0".as_ptr().cast(), 1);
         if let Some((cgroup, timer_slack)) = cgroup {
@@ -272,7 +280,7 @@ fn before_exec(
 
 fn spawn_failure(path: &std::path::Path, error: SpawnError) -> ProgramResult {
     let (status, error) = match error {
-        // The program is missing, or the interpreter in its first line.
+        // Either the program is missing, or the interpreter in its shebang line is.
         SpawnError::NotExecuted(error) if error.kind() == io::ErrorKind::NotFound => (ExecStatus::NotInstalled, error),
         SpawnError::NotExecuted(error) => (ExecStatus::NotRun, error),
         SpawnError::Killed(error) => (ExecStatus::Failed, error),
@@ -294,7 +302,7 @@ fn feed_stdin(child: &mut Child, input: Zeroizing<String>) {
 async fn wait_for_exit(
     pidfd: &AsyncFd<OwnedFd>,
     pipe: &mut Option<pipe::Receiver>,
-    tail: &mut OutputTail,
+    output_tail: &mut OutputTail,
     timeout: Duration,
 ) -> WaitOutcome {
     let deadline = tokio::time::sleep(timeout);
@@ -304,7 +312,7 @@ async fn wait_for_exit(
             _ = pidfd.readable() => return WaitOutcome::Exited,
             () = &mut deadline => return WaitOutcome::TimedOut,
             () = wait_readable(pipe) => {
-                if let Some(receiver) = pipe && read_some(receiver, tail) == PipeRead::Eof {
+                if let Some(receiver) = pipe && read_some(receiver, output_tail) == PipeRead::Eof {
                     *pipe = None;
                 }
             }
@@ -327,12 +335,12 @@ enum PipeRead {
     Eof,
 }
 
-fn read_some(pipe: &pipe::Receiver, tail: &mut OutputTail) -> PipeRead {
+fn read_some(pipe: &pipe::Receiver, output_tail: &mut OutputTail) -> PipeRead {
     let mut chunk = [0; READ_CHUNK_BYTES];
     match pipe.try_read(&mut chunk) {
         Ok(0) => PipeRead::Eof,
         Ok(length) => {
-            tail.push(&chunk[..length]);
+            output_tail.push(&chunk[..length]);
             PipeRead::Bytes(length)
         }
         Err(error) if error.kind() == io::ErrorKind::WouldBlock => PipeRead::WouldBlock,
@@ -342,35 +350,36 @@ fn read_some(pipe: &pipe::Receiver, tail: &mut OutputTail) -> PipeRead {
 
 /// Reads what is left in the pipe. If a daemon that the agent started still holds the pipe, a task keeps it open and
 /// empties it: closing it would kill that daemon with SIGPIPE at its next write.
-fn drain(pipe: Option<pipe::Receiver>, tail: &mut OutputTail) {
+fn drain(pipe: Option<pipe::Receiver>, output_tail: &mut OutputTail) {
     let Some(pipe) = pipe else { return };
     let mut bytes_read = 0;
-    while bytes_read < DRAIN_LIMIT {
-        // tokio's remembered readiness may be older than the last output, so read the descriptor directly.
+    while bytes_read < MAX_DRAIN_BYTES {
+        // Call read(2) directly: tokio's cached readiness may be stale, so `try_read` could miss the last output.
         let mut chunk = [0; READ_CHUNK_BYTES];
         // SAFETY: reads into a buffer of that length, from a descriptor that `pipe` keeps open.
         match unsafe { libc::read(pipe.as_raw_fd(), chunk.as_mut_ptr().cast(), chunk.len()) } {
             0 => return,
             length if length > 0 => {
-                tail.push(&chunk[..length as usize]);
+                output_tail.push(&chunk[..length as usize]);
                 bytes_read += length as usize;
             }
             _ => break,
         }
     }
     tokio::spawn(async move {
-        let mut discarded = OutputTail::new(0);
-        while pipe.readable().await.is_ok() && read_some(&pipe, &mut discarded) != PipeRead::Eof {}
+        let mut discarded_output = OutputTail::new(0);
+        while pipe.readable().await.is_ok() && read_some(&pipe, &mut discarded_output) != PipeRead::Eof {}
     });
 }
 
-/// Ends a process group. Returns the leader if even SIGKILL did not end it in time.
+/// Terminates the child's process group. Returns the child if even SIGKILL did not end it in time.
 async fn terminate_group(mut child: Child, pidfd: &AsyncFd<OwnedFd>) -> Option<Child> {
     let group = Pid::from_raw(child.id().map_or(0, |pid| pid as i32));
     if group.as_raw() <= 1 {
         return None;
     }
-    // Do not reap the leader before the last signal is sent, so that the kernel cannot reuse its number.
+    // Do not reap the child before the last signal is sent, so that the kernel cannot reuse the id of its process
+    // group.
     let _ = killpg(group, Signal::SIGTERM);
     let _ = tokio::time::timeout(SIGTERM_GRACE, pidfd.readable()).await;
     let _ = killpg(group, Signal::SIGKILL);

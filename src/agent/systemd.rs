@@ -10,9 +10,10 @@
 //! boot without asking the cluster. So a node where the unit is enabled, and does not run, counts as a node where the
 //! unit is not installed. While it runs, the text of its monitor warns.
 //!
-//! Not here: migration, which units do not have, and roles, which they have only by their files (`runner`).
+//! Not here: migration, which units do not have, and promotion. A unit is promoted by loading other configuration
+//! files, which `runner` handles.
 
-use crate::death_watch::ProcessDeath;
+use crate::exit_watcher::ProcessDeath;
 use futures_util::StreamExt;
 use hafen_model::compat::{Advice, THIS_NODE};
 use hafen_model::{ActionKind, ExecStatus, InstanceId, OperationSettings};
@@ -35,21 +36,22 @@ const PROPERTIES_INTERFACE: &str = "org.freedesktop.DBus.Properties";
 const RUNTIME_UNIT_DIR: &str = "/run/systemd/system";
 /// Drop-ins apply in the order of their names, and this one must come after `override.conf`.
 const DROP_IN_FILE: &str = "zz-hafen.conf";
-/// What a stop gets beyond the unit's own time-out, so that systemd can kill what is left.
+/// Extra time that hafen waits beyond a unit's own stop time-out, so that systemd can kill the remaining processes.
 const STOP_KILL_GRACE: Duration = Duration::from_secs(10);
-/// The time-out of a unit that says `infinity`. A failover cannot wait for ever.
+/// The upper limit for a unit's stop time-out, which may be `infinity`. A failover cannot wait for ever.
 const MAX_STOP_TIMEOUT: Duration = Duration::from_secs(3600);
 /// Pause before the next try after the connection to the bus was lost.
 const RECONNECT_PAUSE: Duration = Duration::from_secs(2);
 /// Time-out for reading a property of a unit.
 const PROPERTY_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long to wait for a job of an earlier daemon.
+/// How long hafen waits for a systemd job that was queued before the daemon restarted. It also limits queries and
+/// `daemon-reload`.
 const JOB_WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The connection to this node's systemd, opened at its first use.
 pub struct Systemd {
     bus: Mutex<Option<Connection>>,
-    /// Allows one reload at a time, because systemd reads every unit of the machine again.
+    /// Allows one `daemon-reload` at a time, because each one makes systemd read all units of the machine again.
     reload_lock: Mutex<ReloadState>,
     unit_dir: PathBuf,
 }
@@ -184,7 +186,8 @@ impl Systemd {
                 ReloadMethod::Reload => ("reload", "ReloadUnit"),
                 ReloadMethod::Restart => ("restart", "RestartUnit"),
             };
-            // Changes of roles must not count towards systemd's limit of starts.
+            // Reset systemd's start rate limit (`StartLimitBurst`), so that restarts for a promotion or demotion cannot
+            // hit it.
             reset_failed(&bus, &unit).await;
             let result = self.run_job(&bus, method, &unit, "replace").await?;
             let state = SystemdUnitState::load(&bus, &unit).await.map_err(SystemdError::after_send)?;
@@ -193,7 +196,7 @@ impl Systemd {
         self.run_with_timeout(&unit, timeout, work).await
     }
 
-    /// The `InvocationID` of a unit, which changes with every start. None: the unit does not run.
+    /// The `InvocationID` of a unit, which changes with every start. None if the unit does not run.
     pub async fn invocation_id(&self, unit: &str) -> Result<Option<String>, SystemdError> {
         query_or_default(async {
             let state = SystemdUnitState::load(&self.bus().await?, &full_unit_name(unit)).await?;
@@ -233,7 +236,7 @@ impl Systemd {
     /// Sends a [`ProcessDeath`] when the unit is no longer active, and then ends.
     pub async fn watch(&self, instance: InstanceId, unit: &str, deaths: mpsc::Sender<ProcessDeath>) {
         let unit = full_unit_name(unit);
-        // An adopted unit may have been started without hafen's drop-in.
+        // A unit that already ran when the daemon started may lack hafen's drop-in, which sets `Restart=no`.
         if let Err(error) = self.install_drop_in(&unit).await {
             tracing::warn!(%instance, unit, why = error.to_string(), "the unit may restart by itself");
         }
@@ -317,8 +320,8 @@ impl Systemd {
         // hafen waits for this stop. Without dependencies this stop runs first.
         let mode = if is_shutting_down(&bus).await? { "ignore-dependencies" } else { "replace" };
         let result = self.run_job(&bus, "StopUnit", unit, mode).await?;
-        // A failed unit stays failed after a stop. Its failure was already reported, so reset it, or it would count as
-        // a new one.
+        // A failed unit stays `failed` after a stop. Its failure was already reported, so reset the state. Otherwise
+        // the same failure would be counted again.
         reset_failed(&bus, unit).await;
         let state = SystemdUnitState::read(&bus, &path).await?;
         Ok(match state.active_state.as_str() {
@@ -365,13 +368,15 @@ impl Systemd {
         Some(super::cgroup::mount_point()?.join(cgroup_path.trim_start_matches('/')))
     }
 
-    /// How long systemd may take to stop a unit. Zero if it does not say.
+    /// How long systemd may take to stop a unit, including the time to kill it. Zero if `TimeoutStopUSec` cannot be
+    /// read.
     async fn stop_timeout(&self, unit: &str) -> Duration {
         let micros = self.service_property(unit, "TimeoutStopUSec").await.and_then(|value| u64::try_from(value).ok());
         micros.map_or(Duration::ZERO, |micros| Duration::from_micros(micros).min(MAX_STOP_TIMEOUT) + STOP_KILL_GRACE)
     }
 
-    /// A property of a service. None: the unit is of another type, or systemd did not answer.
+    /// Reads a D-Bus property of a service unit. Returns None if the unit is not a service, or if systemd did not
+    /// answer.
     async fn service_property(&self, unit: &str, property: &'static str) -> Option<OwnedVariant> {
         let query = async {
             let bus = self.bus().await?;
@@ -423,8 +428,8 @@ impl Systemd {
     }
 
     async fn bus(&self) -> Result<Connection, SystemdError> {
-        let mut cached = self.bus.lock().await;
-        if let Some(bus) = cached.as_ref().filter(|bus| !bus.is_closed()) {
+        let mut cached_bus = self.bus.lock().await;
+        if let Some(bus) = cached_bus.as_ref().filter(|bus| !bus.is_closed()) {
             return Ok(bus.clone());
         }
         if !self.unit_dir.is_dir() {
@@ -433,7 +438,7 @@ impl Systemd {
         let bus = Connection::system().await.map_err(|error| SystemdError::Connect(Box::new(error)))?;
         // Without this call systemd sends no signals about its units and jobs.
         bus.call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "Subscribe", &()).await?;
-        *cached = Some(bus.clone());
+        *cached_bus = Some(bus.clone());
         Ok(bus)
     }
 }
@@ -480,7 +485,7 @@ impl SystemdUnitState {
         })
     }
 
-    /// The answer after a job that is to leave the unit running.
+    /// The result of an action whose systemd job (start, reload or restart) should have left the unit running.
     fn result_after_job(&self, action: &str, unit: &str, result: &str) -> UnitActionResult {
         match (result, self.active_state.as_str()) {
             ("done", "active" | "reloading") => (ExecStatus::Exited(0), String::new()),
@@ -488,7 +493,8 @@ impl SystemdUnitState {
         }
     }
 
-    /// Why the cluster cannot run the unit on this node. None: it can.
+    /// The "not installed" result for a unit that is missing, masked or enabled at boot. None if the cluster can run
+    /// the unit on this node.
     fn cannot_run_result(&self, unit: &str) -> Option<UnitActionResult> {
         let reason = match self.load_state.as_str() {
             "not-found" => format!("unit {unit} is not on {THIS_NODE}"),
@@ -500,7 +506,7 @@ impl SystemdUnitState {
 
     /// The message if systemd starts the unit at boot, without asking the cluster.
     fn enabled_at_boot_warning(&self, unit: &str) -> Option<String> {
-        // The unit of an init script calls itself "generated", whether it is enabled or not.
+        // For a SysV init script, `UnitFileState` is always `generated`. So `WantedBy` must show whether it is enabled.
         let is_enabled_init_script =
             self.unit_file_state == "generated" && self.wanted_by.iter().any(|target| target == "multi-user.target");
         if !is_enabled_init_script && !matches!(self.unit_file_state.as_str(), "enabled" | "enabled-runtime") {
@@ -513,7 +519,7 @@ impl SystemdUnitState {
     /// The answer of a monitor or probe. None while the unit is starting or stopping.
     fn monitor_result(&self, unit: &str, kind: ActionKind) -> Option<UnitActionResult> {
         match self.active_state.as_str() {
-            // A unit that runs is not stopped for this, so the text is only a warning.
+            // A running unit counts as healthy even if it is enabled at boot. The output then only warns about that.
             "active" | "reloading" => {
                 Some((ExecStatus::Exited(0), self.enabled_at_boot_warning(unit).unwrap_or_default()))
             }
@@ -527,7 +533,7 @@ impl SystemdUnitState {
     }
 }
 
-/// Waits for an answer of systemd. Without systemd there are no units, and the answer is the default.
+/// Awaits a request to systemd, with a time-out. On a machine without systemd, returns `T::default()`.
 async fn query_or_default<T: Default>(work: impl Future<Output = Result<T, SystemdError>>) -> Result<T, SystemdError> {
     match tokio::time::timeout(JOB_WAIT_TIMEOUT, work).await {
         Ok(Err(SystemdError::NotRunning)) => Ok(T::default()),
@@ -537,7 +543,7 @@ async fn query_or_default<T: Default>(work: impl Future<Output = Result<T, Syste
 }
 
 async fn reset_failed(bus: &Connection, unit: &str) {
-    // This fails for a unit that is not loaded, which has no failure either.
+    // Ignore an error: the call fails for a unit that is not loaded, and such a unit has no failed state to reset.
     let _ = bus
         .call_method(Some(SYSTEMD_BUS_NAME), MANAGER_PATH, Some(MANAGER_INTERFACE), "ResetFailedUnit", &(unit,))
         .await;
@@ -562,7 +568,7 @@ async fn is_shutting_down(bus: &Connection) -> Result<bool, SystemdError> {
     Ok(String::try_from(state).is_ok_and(|state| state == "stopping"))
 }
 
-/// The number of the unit's job. 0 if it has none.
+/// The id of the job that systemd has queued for the unit, or 0 if there is none.
 async fn pending_job_id(bus: &Connection, path: &OwnedObjectPath) -> Result<u32, SystemdError> {
     let reply = bus
         .call_method(Some(SYSTEMD_BUS_NAME), path, Some(PROPERTIES_INTERFACE), "Get", &(UNIT_INTERFACE, "Job"))
@@ -587,7 +593,7 @@ enum DropInWrite {
 fn write_drop_in(dir: &Path, unit: &str) -> io::Result<DropInWrite> {
     let text = drop_in_text(unit);
     let path = dir.join(DROP_IN_FILE);
-    if fs::read_to_string(&path).is_ok_and(|existing| existing == text) {
+    if fs::read_to_string(&path).is_ok_and(|existing_text| existing_text == text) {
         return Ok(DropInWrite::Unchanged);
     }
     fs::create_dir_all(dir)?;

@@ -1,6 +1,8 @@
-//! Renders all sets of a commit without a cluster, to find their errors and to compute their stamps.
+//! Renders all file sets of a commit without a cluster, to find their errors and to compute the digests of their
+//! inputs.
 //!
-//! The stamp of a set is a digest of everything in the commit that its files depend on.
+//! The `stamp` of a file set is a digest of everything in the commit that its files depend on. It changes when a commit
+//! changes the files.
 
 use crate::{RenderContext, RenderedFiles, Renderer, TemplateError, included_paths, secret_placeholders};
 use hafen_model::{
@@ -9,22 +11,22 @@ use hafen_model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// What the renderings of a set show.
+/// What hafen has learned about a file set by rendering it for its eligible nodes.
 #[derive(Debug, Default)]
 pub struct FileSetAnalysis {
-    /// Files with a secret that everybody may read.
+    /// The paths of files that contain a secret and are readable by every user.
     pub world_readable_secrets: BTreeSet<String>,
     /// The resources whose placement the templates read.
     pub placement_dependencies: BTreeSet<ResourceId>,
-    /// Quadlets of podman that systemd would start at boot.
+    /// The paths of podman Quadlet files with an `[Install]` section, which systemd would start at boot.
     pub started_at_boot: BTreeSet<String>,
-    /// The templates of each part, with those that they include.
+    /// For each part of the file set, the names of its templates and of the templates that they include.
     pub templates: Vec<BTreeSet<String>>,
 }
 
 impl FileSetAnalysis {
-    /// Records the risky files of one rendering.
-    fn inspect(&mut self, files: RenderedFiles) {
+    /// Records which of the rendered files are world-readable secrets, or Quadlets that start at boot.
+    fn record_risky_files(&mut self, files: RenderedFiles) {
         for (path, file) in files {
             let is_quadlet = path.starts_with("/etc/containers/systemd/");
             if is_quadlet && file.text.lines().any(|line| line.trim() == "[Install]") {
@@ -37,7 +39,8 @@ impl FileSetAnalysis {
     }
 }
 
-/// Completes placements: a service that runs nowhere is assumed to run on its first eligible node.
+/// Fills the gaps in `placements` for a test rendering: a service that runs nowhere is assumed to run on its first
+/// eligible node.
 pub fn sample_placements(sets: &FileSets, mut placements: ServicePlacements) -> Arc<ServicePlacements> {
     for TemplateService { resource, eligible_nodes, .. } in sets.services.values() {
         let placement = placements
@@ -50,12 +53,13 @@ pub fn sample_placements(sets: &FileSets, mut placements: ServicePlacements) -> 
     Arc::new(placements)
 }
 
-/// Fills in the stamp and the samples of each set.
+/// Renders and analyzes each file set. Stores two results in the file set: a digest of its inputs (`stamp`), and the
+/// digests of its rendered files for each eligible node.
 pub fn analyze_file_sets(file_sets: &mut FileSets) -> BTreeMap<FileSetId, Result<FileSetAnalysis, TemplateError>> {
-    let shared = Arc::new(file_sets.clone());
+    let shared_file_sets = Arc::new(file_sets.clone());
     let analyzer = FileSetAnalyzer {
-        renderer: Renderer::new(&shared),
-        file_sets: &shared,
+        renderer: Renderer::new(&shared_file_sets),
+        file_sets: &shared_file_sets,
         placements: sample_placements(file_sets, ServicePlacements::new()),
         nodes_digest: digest_of(&file_sets.nodes),
     };
@@ -79,27 +83,29 @@ impl FileSetAnalyzer<'_> {
         let roles = set.roles();
         let mut analysis = FileSetAnalysis::default();
         let mut services = BTreeSet::new();
-        // Files that do not depend on the node are rendered only once.
-        let mut node_independent_samples: Option<Vec<Digest>> = None;
+        // If the templates do not depend on the node, they are rendered only for the first node, and the digests are
+        // reused.
+        let mut node_independent_digests: Option<Vec<Digest>> = None;
         self.renderer.take_reads();
-        for (node_index, (node, samples)) in set.eligible_nodes.iter_mut().enumerate() {
-            if let Some(shared_samples) = &node_independent_samples {
-                samples.clone_from(shared_samples);
+        for (node_index, (node, rendered_digests)) in set.eligible_nodes.iter_mut().enumerate() {
+            if let Some(shared_digests) = &node_independent_digests {
+                rendered_digests.clone_from(shared_digests);
                 continue;
             }
-            samples.clear();
+            rendered_digests.clear();
             let context = RenderContext { node, role: roles[0], placements: &self.placements, secrets: &secrets };
             for &role in roles {
                 let files = match self.renderer.render(id, RenderContext { role, ..context }) {
                     Ok(files) => files,
                     Err(error) if node_index == 0 => return Err(error),
-                    // The first node had no error, so this one is specific to its node.
+                    // The files rendered for the first node, so this error depends on the node. Name the node in the
+                    // message.
                     Err(error) => {
                         return Err(TemplateError { message: format!("{} on {node}", error.message), ..error });
                     }
                 };
-                samples.push(digest_of(&files));
-                analysis.inspect(files);
+                rendered_digests.push(digest_of(&files));
+                analysis.record_risky_files(files);
             }
             let reads = self.renderer.take_reads();
             if let Some(own_resource) = id.resource()
@@ -108,43 +114,43 @@ impl FileSetAnalyzer<'_> {
                 self.check_first_start(id, own_resource, context)?;
             }
             if !reads.depends_on_node {
-                node_independent_samples = Some(samples.clone());
+                node_independent_digests = Some(rendered_digests.clone());
             }
             analysis.placement_dependencies.extend(reads.placements_of);
             services.extend(reads.services);
         }
         analysis.templates = set.parts.iter().map(|part| self.transitive_templates(part)).collect();
-        // The stamp covers the texts of templates but not their names, which depend on the directory from
-        // which the manifests were read.
+        // The digest in `set.stamp` covers the texts of the templates but not their names. The names depend on the
+        // directory from which the manifests were read.
         let template_texts: BTreeSet<_> =
             analysis.templates.iter().flatten().map(|name| &self.file_sets.templates[name]).collect();
-        let mut without_names = FileSet { stamp: Digest::default(), ..set.clone() };
-        for part in &mut without_names.parts {
+        let mut set_without_template_names = FileSet { stamp: Digest::default(), ..set.clone() };
+        for part in &mut set_without_template_names.parts {
             part.secrets.clear();
             for source in part.files.values_mut() {
                 source.template.clear();
             }
         }
         let services: Vec<_> = services.iter().map(|name| self.file_sets.services.get(name)).collect();
-        set.stamp = digest_of(&(without_names, template_texts, secrets, services, self.nodes_digest));
+        set.stamp = digest_of(&(set_without_template_names, template_texts, secrets, services, self.nodes_digest));
         Ok(analysis)
     }
 
-    /// The templates of a part, and all that they include.
+    /// The names of the templates that one part of a file set uses, directly or through includes.
     fn transitive_templates(&self, part: &FileSetPart) -> BTreeSet<String> {
-        let mut pending: Vec<String> = part.files.values().map(|source| source.template.clone()).collect();
-        let mut visited = BTreeSet::new();
-        while let Some(name) = pending.pop() {
+        let mut pending_names: Vec<String> = part.files.values().map(|source| source.template.clone()).collect();
+        let mut visited_names = BTreeSet::new();
+        while let Some(name) = pending_names.pop() {
             if let Some(text) = self.file_sets.templates.get(&name)
-                && visited.insert(name.clone())
+                && visited_names.insert(name.clone())
             {
-                pending.extend(included_paths(&name, text));
+                pending_names.extend(included_paths(&name, text));
             }
         }
-        visited
+        visited_names
     }
 
-    /// Checks that the files render while no copy of their own service is promoted, as at its first start.
+    /// Checks that the files can be rendered while no replica of their own service is promoted, as at its first start.
     fn check_first_start(
         &self,
         id: &FileSetId,

@@ -7,11 +7,13 @@ use minijinja::value::{Kwargs, StringInput, ValueKind};
 use minijinja::{AutoEscape, Environment, Error, ErrorKind, State, UndefinedBehavior, Value, filters};
 use std::sync::Arc;
 
-/// The most steps for one file. A loop over all pairs of 64 nodes takes a tenth of them. They bound the memory too.
+/// The most instructions that the template engine may execute for one file. A loop over all pairs of 64 nodes takes a
+/// tenth of this. The limit also bounds the memory.
 pub(super) const MAX_STEPS: u64 = 1_000_000;
-/// Allows ten levels of includes: the engine counts ten for each, and one for each loop.
+/// The recursion limit of the template engine. It allows ten nested includes: the engine counts ten for each include,
+/// and one for each loop.
 const MAX_DEPTH: usize = 120;
-/// The prefix of the placeholder that replaces a secret where it cannot be decrypted.
+/// The start of the placeholder text that stands for a secret when templates are rendered without decrypting secrets.
 pub(super) const SECRET_PLACEHOLDER_PREFIX: &str = "(secret ";
 
 pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters) -> Environment<'static> {
@@ -32,7 +34,8 @@ pub(super) fn template_environment(sets: &Arc<FileSets>, delimiters: Delimiters)
     environment.set_path_join_callback(|name, parent| {
         resolve_relative_path(parent, name).unwrap_or_else(|| name.to_owned()).into()
     });
-    // Only with an escape mode does the output of a macro count as safe.
+    // Enable a custom escape mode. Without one, the output of a macro is not marked as safe, and its line breaks would
+    // be refused.
     environment.set_auto_escape_callback(|_| AutoEscape::Custom("lines".into()));
     environment.set_formatter(|out, _, value| Ok(out.write_str(&format_value(value)?)?));
     add_filters(&mut environment);
@@ -50,13 +53,14 @@ fn add_filters(environment: &mut Environment<'static>) {
         "join",
         |state: &mut State, list: &Value, joiner: Option<StringInput<'_>>, field: Option<&str>, kwargs: Kwargs| {
             if let Some(field) = field.or(kwargs.peek("attribute")?) {
-                let by_field = Kwargs::from_iter([("attribute", Value::from(field))]);
-                require_all_defined(&state.apply_filter("map", &[list.clone(), by_field.into()])?)?;
+                let attribute_kwargs = Kwargs::from_iter([("attribute", Value::from(field))]);
+                require_all_defined(&state.apply_filter("map", &[list.clone(), attribute_kwargs.into()])?)?;
             }
             filters::join(state, require_all_defined(list)?, joiner, field, kwargs)
         },
     );
-    // A placeholder passes, because only the node that decrypts the secret knows whether it is a number.
+    // `int` passes the placeholder of a secret through unchanged. Only a node that decrypts the secret knows whether it
+    // is a number.
     environment.add_filter("int", |state: &State, value: &Value, default, base, kwargs| match value.as_str() {
         Some(text) if text.starts_with(SECRET_PLACEHOLDER_PREFIX) => Ok(value.clone()),
         _ => filters::int(state, value, default, base, kwargs),
@@ -75,17 +79,17 @@ fn escape_filter(escape: fn(&str) -> String) -> impl Fn(String) -> Value {
 ///
 /// The engine's own filters would write an undefined item as nothing, or as `null`.
 fn require_all_defined(value: &Value) -> Result<&Value, Error> {
-    let mut pending = vec![value.clone()];
+    let mut pending_values = vec![value.clone()];
     let mut steps = 0;
-    while let Some(item) = pending.pop() {
-        let previous_len = pending.len();
+    while let Some(item) = pending_values.pop() {
+        let previous_len = pending_values.len();
         match item.kind() {
             ValueKind::Undefined => return Err(ErrorKind::UndefinedError.into()),
-            ValueKind::Seq | ValueKind::Iterable => pending.extend(item.try_iter()?.take(MAX_STEPS as usize)),
-            ValueKind::Map => pending.extend(item.try_iter()?.filter_map(|key| item.get_item(&key).ok())),
+            ValueKind::Seq | ValueKind::Iterable => pending_values.extend(item.try_iter()?.take(MAX_STEPS as usize)),
+            ValueKind::Map => pending_values.extend(item.try_iter()?.filter_map(|key| item.get_item(&key).ok())),
             _ => {}
         }
-        steps += (pending.len() - previous_len) as u64;
+        steps += (pending_values.len() - previous_len) as u64;
         if steps >= MAX_STEPS {
             return Err(ErrorKind::OutOfFuel.into());
         }
@@ -95,7 +99,7 @@ fn require_all_defined(value: &Value) -> Result<&Value, Error> {
 
 /// Converts a value to text. Refuses line breaks, so that no parameter adds a line to a file by accident.
 fn format_value(value: &Value) -> Result<String, Error> {
-    // `a if false` is undefined too, and is written as nothing.
+    // An inline `a if false` without `else` evaluates to undefined. That is not an error, and prints nothing.
     let text = if value.is_undefined() { String::new() } else { require_all_defined(value)?.to_string() };
     let message = if value.is_none() {
         "this is `none`, which cannot be written"
@@ -107,7 +111,8 @@ fn format_value(value: &Value) -> Result<String, Error> {
     Err(Error::new(ErrorKind::InvalidOperation, message))
 }
 
-/// Resolves `path` relative to the directory of `including_file`. None: it is absolute.
+/// Resolves `path` relative to the directory of `including_file`. Returns None if `path` is absolute or has an empty
+/// component.
 pub fn resolve_relative_path(including_file: &str, path: &str) -> Option<String> {
     let mut parts: Vec<&str> = including_file.split('/').collect();
     parts.pop();
@@ -122,8 +127,8 @@ pub fn resolve_relative_path(including_file: &str, path: &str) -> Option<String>
     Some(parts.join("/"))
 }
 
-/// The paths that a template includes, imports or extends, in either kind of delimiters. Only constant paths count, so
-/// that a push knows which files it must read.
+/// The paths that a template includes, imports or extends, with `{% %}` or `[% %]`. Only string literals are found:
+/// hafen must know which files to read from a commit without running the template.
 pub fn included_paths(name: &str, text: &str) -> Vec<String> {
     let tags = text.split("{%").skip(1).chain(text.split("[%").skip(1));
     tags.filter_map(included_path).filter_map(|path| resolve_relative_path(name, path)).collect()

@@ -1,8 +1,8 @@
-//! Why the files of a set cannot be rendered, checked or installed.
+//! Why the files of a file set cannot be rendered, checked or installed.
 
 pub type FileResult<T = ()> = Result<T, FileError>;
 
-/// No variant holds a secret of the set: its texts are redacted when it is created.
+/// Why an operation on a file set failed. No variant holds a secret: secrets are redacted when the error is created.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
     /// An error of an implementation of [`FileHost`](crate::FileHost). This crate only passes it on.
@@ -11,7 +11,7 @@ pub enum FileError {
     /// Holds the redacted message of a [`TemplateError`](crate::TemplateError).
     #[error("{0}")]
     Render(String),
-    /// A file that hafen does not manage is at a path of the set.
+    /// A file that hafen does not manage, with other content, already exists at a path of the file set.
     #[error("{path} is there and differs; `adopt: true` replaces it, and keeps it")]
     PathConflict { path: String },
     #[error("the check `{program}` fails: {output}")]

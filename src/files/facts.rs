@@ -6,7 +6,8 @@ use hafen_model::{
 };
 use std::collections::BTreeMap;
 
-/// The nodes and services of a spec, with no sets yet. `addresses`: the `address` of each resource that has one.
+/// Collects the nodes and services of a spec for use in templates. The result has no file sets yet. `addresses` holds
+/// the `address` of each resource that has one.
 pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> FileSets {
     let mut file_sets = FileSets::default();
     for (name, node) in &spec.nodes {
@@ -35,7 +36,7 @@ pub fn template_facts(spec: &Spec, addresses: &BTreeMap<ResourceId, String>) -> 
     file_sets
 }
 
-/// Maps groups, clones and their members to the first member.
+/// Maps each group or clone, and each of its members, to the first resource in it.
 struct GroupIndex<'a> {
     first_member_of: BTreeMap<&'a ResourceId, &'a ResourceId>,
 }
@@ -59,29 +60,30 @@ impl<'a> GroupIndex<'a> {
     }
 }
 
-/// The nodes on which the Locations of its group allow a resource to run. A rule excludes no node, because its result
-/// can change. Neither does the Location of another member, without which this one may still run.
+/// The nodes on which a resource may run, given the Locations of its whole group. A Location with a rule excludes no
+/// node, because the rule's result can change. A Location of another group member excludes no node either, because this
+/// resource may run without that member.
 fn eligible_nodes(spec: &Spec, resource: &ResourceId, locations: &[&Location]) -> Vec<NodeId> {
     let mut eligible = Vec::new();
     for (name, node) in &spec.nodes {
         if !node.role.runs_resources() || node.role == NodeRole::Remote {
             continue;
         }
-        let is_opted_in =
+        let is_allowed =
             spec.cluster.symmetric || locations.iter().any(|location| selects(location, name, node) != Some(false));
         let is_banned = locations.iter().any(|location| {
             let is_about_other_member =
                 location.resource != *resource && spec.resources.contains_key(&location.resource);
             !is_about_other_member && bans(location, name, node)
         });
-        if is_opted_in && !is_banned {
+        if is_allowed && !is_banned {
             eligible.push(name.clone());
         }
     }
     eligible
 }
 
-/// Whether a Location selects a node. None: it has a rule, whose result can change.
+/// Whether a Location selects a node. None if the Location uses a rule, whose result can change at run time.
 fn selects(location: &Location, name: &NodeId, node: &NodeDefinition) -> Option<bool> {
     if matches!(location.nodes, NodeSelector::Rule(_)) {
         return None;

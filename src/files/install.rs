@@ -1,4 +1,5 @@
-//! Replaces the files of a set: record the existing files → stage all new files next to their paths → rename them.
+//! Replaces the files of a file set in three steps: record the existing files, write the new ones under temporary names
+//! (staging), and rename them.
 
 use super::ledger::{FileEntries, FileSetVersion, ManagedPath};
 use super::{Durability, FileError, FileHost, FileLedger, FileResult, InstallProgress, Installer, PathChanges};
@@ -9,7 +10,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 impl<M: FileHost> Installer<'_, M> {
-    /// Applies a change to the ledger, and stores it if it differs.
+    /// Applies a change to the file set's persistent record (its ledger), and saves the record if it has changed.
     pub(super) fn update_ledger(&mut self, change: impl FnOnce(&mut FileLedger)) -> FileResult {
         let mut ledger = FileLedger::clone(&self.ledger);
         change(&mut ledger);
@@ -20,7 +21,7 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(())
     }
 
-    /// Applies a change to the progress, and stores it if it differs.
+    /// Applies a change to the record of which files are installed and loaded, and saves the record if it has changed.
     pub(super) fn update_progress(&mut self, change: impl FnOnce(&mut InstallProgress)) -> FileResult {
         let mut progress = self.progress.clone();
         change(&mut progress);
@@ -40,42 +41,47 @@ impl<M: FileHost> Installer<'_, M> {
         has_same_name && self.host.real_path(a) == self.host.real_path(b)
     }
 
-    /// The record of the same file in another set, or under another path of this set. Both exist for a while after a
-    /// commit has moved the file.
+    /// Finds an existing record for the file at `path`: in another file set, or under another path of this one. Two
+    /// records of one file exist for a while after a commit has moved the file.
     fn managed_elsewhere(&self, path: &str) -> Option<ManagedPath> {
         let other_ledgers = self.host.other_ledgers(&self.id);
-        let own_other_paths = self.ledger.managed_paths.iter().filter(|(managed_path, _)| *managed_path != path);
-        let mut managed_paths = other_ledgers.iter().flat_map(|ledger| &ledger.managed_paths).chain(own_other_paths);
-        managed_paths.find(|(managed, _)| self.is_same_file(managed, path)).map(|(_, managed)| managed.clone())
+        let other_paths_of_this_set =
+            self.ledger.managed_paths.iter().filter(|(managed_path, _)| *managed_path != path);
+        let mut managed_paths =
+            other_ledgers.iter().flat_map(|ledger| &ledger.managed_paths).chain(other_paths_of_this_set);
+        managed_paths
+            .find(|(managed_record, _)| self.is_same_file(managed_record, path))
+            .map(|(_, managed_record)| managed_record.clone())
     }
 
-    /// Adds the paths that have moved to other sets to their ledgers first, so that the files never vanish in between.
+    /// Hands over the paths that a commit has moved from this file set to another one. The new owner records each path
+    /// before this file set releases it, so the file is never removed in between.
     pub(super) fn transfer_paths(&mut self, sets: &FileSets, node: &NodeId) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let own_set = sets.sets.get(&self.id);
-        for (path, managed) in &ledger.managed_paths {
+        for (path, managed_record) in &ledger.managed_paths {
             if own_set.is_some_and(|set| has_path_on(set, path, node)) {
                 continue;
             }
             let Some((new_owner, _)) = sets.sets.iter().find(|(_, set)| has_path_on(set, path, node)) else { continue };
             let created_dirs = parent_dirs(path).filter(|dir| ledger.created_dirs.contains(*dir)).map(str::to_owned);
             Installer::open(self.host, new_owner.clone())?.update_ledger(|new_ledger| {
-                new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed.clone());
+                new_ledger.managed_paths.entry(path.clone()).or_insert_with(|| managed_record.clone());
                 new_ledger.created_dirs.extend(created_dirs);
             })?;
         }
         Ok(())
     }
 
-    /// The first path of this version at which there is a different file that hafen does not manage.
+    /// The first path of `version` that is occupied by a file which hafen does not manage and which has other content.
     pub(super) fn find_path_conflict(&self, version: &FileSetVersion) -> FileResult<Option<String>> {
         for path in version.start_files.keys() {
             if self.ledger.managed_paths.contains_key(path) || version.adopted.contains(path) {
                 continue;
             }
-            let Some(on_disk) = self.host.read_entry(path)? else { continue };
+            let Some(file_on_disk) = self.host.read_entry(path)? else { continue };
             let has_same_content =
-                !on_disk.is_link && version.files_by_role().any(|files| files[path].bytes == on_disk.bytes);
+                !file_on_disk.is_link && version.files_by_role().any(|files| files[path].bytes == file_on_disk.bytes);
             if !has_same_content && self.managed_elsewhere(path).is_none() {
                 return Ok(Some(path.clone()));
             }
@@ -83,31 +89,32 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(None)
     }
 
-    /// Records the existing files at the paths of a version, and what hafen may write there.
+    /// Prepares the paths of `version` for writing. Saves the original file at each path, and the digests of the
+    /// content that hafen may write there.
     pub(super) fn reserve_paths(&mut self, version: &FileSetVersion) -> FileResult {
         let mut managed_paths = self.ledger.managed_paths.clone();
         let mut created_dirs = self.ledger.created_dirs.clone();
         for path in version.start_files.keys() {
             let new_digests: BTreeSet<_> = version.files_by_role().map(|files| digest_of(&files[path])).collect();
-            if managed_paths.get(path).is_some_and(|managed| managed.written.is_superset(&new_digests)) {
+            if managed_paths.get(path).is_some_and(|managed_record| managed_record.written.is_superset(&new_digests)) {
                 continue;
             }
-            let on_disk = self.host.read_entry(path)?;
+            let file_on_disk = self.host.read_entry(path)?;
             if !managed_paths.contains_key(path) {
                 created_dirs.extend(self.dirs_created_for(path)?);
             }
-            let managed = managed_paths.entry(path.clone()).or_insert_with(|| {
+            let managed_record = managed_paths.entry(path.clone()).or_insert_with(|| {
                 self.managed_elsewhere(path).unwrap_or_else(|| ManagedPath {
-                    original: on_disk.clone(),
+                    original: file_on_disk.clone(),
                     below_mount: version.below_mount.contains(path),
                     written: BTreeSet::new(),
                 })
             });
             let stored_entries =
                 self.ledger.versions().flat_map(FileSetVersion::files_by_role).filter_map(|files| files.get(path));
-            let digests_in_use: Vec<_> = stored_entries.chain(&on_disk).map(digest_of).collect();
-            managed.written.retain(|digest| digests_in_use.contains(digest));
-            managed.written.extend(new_digests);
+            let digests_in_use: Vec<_> = stored_entries.chain(&file_on_disk).map(digest_of).collect();
+            managed_record.written.retain(|digest| digests_in_use.contains(digest));
+            managed_record.written.extend(new_digests);
         }
         self.update_ledger(|ledger| {
             ledger.managed_paths = managed_paths;
@@ -115,7 +122,7 @@ impl<M: FileHost> Installer<'_, M> {
         })
     }
 
-    /// The parent directories of a path that hafen will create, or has created for another set.
+    /// The parent directories of a path that hafen will create, or has created for another file set.
     fn dirs_created_for(&self, path: &str) -> FileResult<Vec<String>> {
         let other_ledgers = self.host.other_ledgers(&self.id);
         let mut dirs = Vec::new();
@@ -127,7 +134,8 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(dirs)
     }
 
-    /// The changes that install these files, and restore the originals at the other paths of the set.
+    /// The changes on disk that are needed to install `files`. They include restoring the original files at the paths
+    /// that the file set no longer uses.
     pub(super) fn required_changes(&self, files: &FileEntries) -> FileResult<PathChanges> {
         let other_ledgers = self.host.other_ledgers(&self.id);
         let mut changes = PathChanges::new();
@@ -136,23 +144,25 @@ impl<M: FileHost> Installer<'_, M> {
                 changes.insert(path.clone(), Some(entry.clone()));
             }
         }
-        for (path, managed) in &self.ledger.managed_paths {
-            // A file below a mount stays, because its file system may be on another node by now.
-            if managed.below_mount || files.contains_key(path) {
+        for (path, managed_record) in &self.ledger.managed_paths {
+            // A file on a file system that the cluster mounts is left alone, because that file system may be on another
+            // node by now.
+            if managed_record.below_mount || files.contains_key(path) {
                 continue;
             }
             let mut used_paths = files.keys().chain(other_ledgers.iter().flat_map(|other| other.managed_paths.keys()));
             if used_paths.any(|used_path| self.is_same_file(used_path, path)) {
                 continue;
             }
-            if self.host.read_entry(path)? != managed.original {
-                changes.insert(path.clone(), managed.original.clone());
+            if self.host.read_entry(path)? != managed_record.original {
+                changes.insert(path.clone(), managed_record.original.clone());
             }
         }
         Ok(changes)
     }
 
-    /// Runs the checks of a version for each role. The checks also see `other_changes`.
+    /// Runs the check commands of `version`, once for the files of each role. The commands see the new files and
+    /// `other_changes` as if they were installed.
     pub(super) fn run_checks(&mut self, version: &FileSetVersion, other_changes: &PathChanges) -> FileResult {
         if planted(Planted::FilesUnchecked) {
             return Ok(());
@@ -170,7 +180,7 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(())
     }
 
-    /// Stages all new files, or none.
+    /// Writes all new files under temporary names. If one write fails, removes all temporary files again.
     fn stage_all(&mut self, changes: &PathChanges, durability: Durability) -> FileResult {
         for (path, entry) in changes {
             if let Some(entry) = entry
@@ -190,7 +200,8 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(())
     }
 
-    /// Checks that the files fit on the disk, before a service is stopped for them.
+    /// Checks that the new files fit on the disk, by writing and removing temporary copies. This runs before a service
+    /// is restarted to load them.
     pub(super) fn check_disk_space(&mut self, version: &FileSetVersion, role: Role) -> FileResult {
         self.reserve_paths(version)?;
         let changes = self.required_changes(version.files_for(role))?;
@@ -205,13 +216,14 @@ impl<M: FileHost> Installer<'_, M> {
         let changes = self.required_changes(files)?;
         let released_paths: Vec<String> =
             self.ledger.managed_paths.keys().filter(|path| !files.contains_key(*path)).cloned().collect();
-        // Every start compares the files of a service, so a failover need not wait for the disk.
+        // Skip fsync for the files of a service, so that a failover need not wait for the disk. This is safe: every
+        // start compares the files, and rewrites those that a power loss has damaged.
         let durability = if self.id.resource().is_some() && released_paths.is_empty() {
             Durability::Unsynced
         } else {
             Durability::Synced
         };
-        // An earlier daemon may have staged files that are not wanted any more.
+        // Remove temporary files that an interrupted installation may have left.
         for path in self.ledger.managed_paths.keys() {
             self.host.discard_staged(path)?;
         }
@@ -242,36 +254,42 @@ impl<M: FileHost> Installer<'_, M> {
         })
     }
 
-    /// Backs up the files that are about to be replaced and whose content hafen does not know.
+    /// Backs up the files that are about to be replaced and that somebody has edited by hand.
     fn back_up_manual_edits(&mut self, changes: &PathChanges) -> FileResult {
         let mut notes = Vec::new();
         for path in changes.keys() {
-            let Some(on_disk) = self.host.read_entry(path)? else { continue };
-            if self.ledger.managed_paths.get(path).is_some_and(|managed| managed.is_known_content(&on_disk)) {
+            let Some(file_on_disk) = self.host.read_entry(path)? else { continue };
+            if self
+                .ledger
+                .managed_paths
+                .get(path)
+                .is_some_and(|managed_record| managed_record.is_known_content(&file_on_disk))
+            {
                 continue;
             }
-            let backup = self.host.back_up(path, &on_disk)?;
-            notes.push(format!("{path} was edited by hand; the edit is kept as {backup}"));
+            let backup_path = self.host.back_up(path, &file_on_disk)?;
+            notes.push(format!("{path} was edited by hand; the edit is kept as {backup_path}"));
         }
         self.store_notes(&notes)
     }
 
-    /// Backs up the originals below a mount. They are not restored, because the file system may be on another node.
+    /// Backs up the original files that hafen replaced on a file system that the cluster mounts. These originals are
+    /// not restored, because the file system may be on another node.
     fn back_up_mounted_originals(&mut self, paths: &[String]) -> FileResult {
         let mut notes = Vec::new();
-        for (path, managed) in &self.ledger.managed_paths {
-            if managed.below_mount
+        for (path, managed_record) in &self.ledger.managed_paths {
+            if managed_record.below_mount
                 && paths.contains(path)
-                && let Some(original) = &managed.original
+                && let Some(original) = &managed_record.original
             {
-                let backup = self.host.back_up(path, original)?;
-                notes.push(format!("{path} stays; what it replaced is kept as {backup}"));
+                let backup_path = self.host.back_up(path, original)?;
+                notes.push(format!("{path} stays; what it replaced is kept as {backup_path}"));
             }
         }
         self.store_notes(&notes)
     }
 
-    /// Replaces the note in the ledger, unless there is nothing to say.
+    /// Stores `notes` as the file set's message for operators. Keeps the old message if `notes` is empty.
     fn store_notes(&mut self, notes: &[String]) -> FileResult {
         if notes.is_empty() {
             return Ok(());
@@ -299,7 +317,7 @@ impl<M: FileHost> Installer<'_, M> {
     }
 }
 
-/// Whether a set has a file at this path on this node.
+/// Whether a file set has a file at this path on this node.
 pub(super) fn has_path_on(set: &FileSet, path: &str, node: &NodeId) -> bool {
     set.eligible_nodes.contains_key(node) && set.parts.iter().any(|part| part.files.contains_key(path))
 }

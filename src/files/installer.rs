@@ -1,9 +1,10 @@
-//! Installs the files of a set around an action of its service.
+//! Installs the files of a file set around an action of its service.
 //!
 //! The runner calls [`Installer::install_for_action`], runs the action, and then calls [`Installer::confirm_loaded`] or
 //! [`Installer::fall_back`]. A job has prepared the files, so a failover renders nothing and checks nothing.
 //!
-//! New files are *on trial* while the previous version is kept: if the service fails with them, that version returns.
+//! New files are *on trial* until the service has run successfully with them. If it fails during that time, hafen
+//! restores the previous version.
 
 use crate::analysis::digest_of;
 use crate::ledger::FileSetVersion;
@@ -11,14 +12,14 @@ use crate::{FileError, FileHost, FileLedger, FileResult, FileSetRecords, Install
 use hafen_model::{ActionFiles, ActionKind, Digest, Epoch, FileSetId, Role};
 use std::sync::Arc;
 
-/// The reason that is stored when a service fails during the trial of its files.
+/// The reason that is recorded when a service fails soon after it has loaded new files.
 pub const FAILED_ON_TRIAL_MESSAGE: &str = "the service failed right after it took them";
 
-/// The files that a service will have read once its action has succeeded. None: it is unknown.
+/// The digest of the files that a service will have loaded once its action has succeeded. None if that is unknown.
 #[derive(Debug, Clone, Copy)]
 pub struct InstalledFiles(Option<Digest>);
 
-/// Operates on one set of files on one host.
+/// Installs, restores and removes the files of one file set on one host.
 pub struct Installer<'a, M> {
     pub(super) host: &'a mut M,
     pub(super) id: FileSetId,
@@ -27,13 +28,13 @@ pub struct Installer<'a, M> {
 }
 
 impl<'a, M: FileHost> Installer<'a, M> {
-    /// Loads the records of a set.
+    /// Loads the records of a file set.
     pub fn open(host: &'a mut M, id: FileSetId) -> FileResult<Self> {
         let FileSetRecords { ledger, progress } = host.records(&id)?;
         Ok(Self { host, id, ledger, progress })
     }
 
-    /// Puts the files in place for an action under the claim with this epoch.
+    /// Installs the files that an action needs. `epoch` identifies the claim under which the action runs.
     pub fn install_for_action(
         &mut self,
         kind: ActionKind,
@@ -49,7 +50,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
         {
             self.fall_back(FAILED_ON_TRIAL_MESSAGE)?;
         }
-        // A check may pass only now, with the address up or the file system mounted.
+        // Run the pending checks of the newest files before a start. They may pass only now that the service's IP
+        // address is up or its file system is mounted.
         let check_result = if is_start { self.check_newest() } else { Ok(()) };
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = self.version_for_action(&ledger, kind) else {
@@ -60,7 +62,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
             version.files_by_role().any(|files| self.progress.loaded_digest == Some(digest_of(files)));
         self.install(version, action_files.role)?;
         if is_start && self.progress.start_epoch != epoch {
-            // Only the first try counts: a repeated start may find the service running with other files.
+            // Record the loaded files only at the first start under this claim. A repeated start may find the service
+            // already running with older files.
             self.update_progress(|progress| {
                 progress.start_epoch = epoch;
                 progress.loaded_digest = progress.installed_digest;
@@ -71,8 +74,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
         Ok(InstalledFiles(if will_load_files { self.progress.installed_digest } else { self.progress.loaded_digest }))
     }
 
-    /// The version that an action installs. A change of role keeps the installed one, so that a failover does not risk
-    /// new files.
+    /// The version of the files that an action installs. A promote or demote keeps the version that is already
+    /// installed, so that a failover does not depend on untested files.
     fn version_for_action<'l>(&self, ledger: &'l FileLedger, kind: ActionKind) -> Option<&'l FileSetVersion> {
         if matches!(kind, ActionKind::Promote | ActionKind::Demote)
             && let Some(previous) = &ledger.previous
@@ -84,11 +87,11 @@ impl<'a, M: FileHost> Installer<'a, M> {
     }
 
     /// Records that the action has succeeded, so the service has read its files.
-    pub fn confirm_loaded(&mut self, installed: InstalledFiles, role: Role) -> FileResult {
+    pub fn confirm_loaded(&mut self, installed_files: InstalledFiles, role: Role) -> FileResult {
         let promoted_invocation = if role == Role::Promoted { self.unit_invocation_id()? } else { None };
         let on_trial = self.has_files_on_trial();
         self.update_progress(|progress| {
-            progress.loaded_digest = installed.0;
+            progress.loaded_digest = installed_files.0;
             progress.promoted_invocation = promoted_invocation;
             progress.on_trial = on_trial;
         })
@@ -103,7 +106,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
     /// Returns whether the action should be repeated with the previous files.
     pub fn fall_back(&mut self, reason: &str) -> FileResult<bool> {
         if !self.has_files_on_trial() {
-            // If the previous files fail too, the new ones were not the cause.
+            // No new files were being tried. If the service had failed with newer files before, it now fails with the
+            // previous ones too. So the newer files were not the cause, and may be used again.
             self.update_ledger(|ledger| ledger.refused = None)?;
             return Ok(false);
         }
@@ -112,7 +116,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
         Ok(true)
     }
 
-    /// The `InvocationID` of the set's systemd unit. None: the set has no unit, or the unit does not run.
+    /// The `InvocationID` of the systemd unit that uses this file set. None if there is no such unit, or if it does not
+    /// run.
     pub(super) fn unit_invocation_id(&self) -> FileResult<Option<String>> {
         match self.ledger.newest.as_ref().and_then(|version| version.unit.as_ref()) {
             Some(unit) => self.host.unit_invocation_id(unit),

@@ -1,5 +1,6 @@
-//! Renders and checks a set for all roles, and stores the result. A job writes files only if no service would notice;
-//! otherwise it reports them as outdated, and the plan orders an action.
+//! A job brings one file set up to date on one node: it renders and checks the files for all roles, and stores the
+//! result. It installs the files only if that cannot disturb a running service. Otherwise it reports them as outdated,
+//! and the planner schedules a reload or restart.
 
 use super::install::has_path_on;
 use super::ledger::{FileEntries, FileSetVersion};
@@ -13,10 +14,11 @@ use hafen_model::{FileSet, FileSetId, FileSets, FileStatus, NodeId, OnChange, Re
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// Shorter lines of a secret are not hidden in output, because they occur by chance.
+/// The shortest line of a secret that is redacted in output. Shorter lines would match other text by chance.
 const MIN_SECRET_LINE_LEN: usize = 4;
 
-/// Brings a set on a node up to date. If the node is not eligible for the set, removes it.
+/// A request to bring one file set up to date on a node. If the node is not eligible for the file set, the job removes
+/// the files.
 #[derive(Debug, Clone)]
 pub struct Job {
     pub set: FileSetId,
@@ -36,21 +38,21 @@ pub enum JobKind {
     Reconcile,
     /// The service has run long enough with its new files, so the previous version can be dropped.
     EndTrial,
-    /// `hafen cleanup`: overwrite manual edits, and try refused files again.
+    /// An operator ran `hafen cleanup`. Overwrite manual edits, and retry the files with which the service has failed.
     Cleanup,
-    /// The service runs on without hafen, so its files stay.
+    /// hafen stops managing the service but leaves it running, so its files stay in place.
     Abandon,
 }
 
-/// Whether the service of a set runs on the node.
+/// Whether the service of a file set runs on the node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ServiceActivity {
-    /// It is stopped, or the set has no service.
+    /// The service is stopped, or the file set belongs to no service.
     Idle,
-    /// It has not been probed yet.
+    /// The service has not been probed yet.
     Unknown,
     Runs(Role),
-    /// It starts, stops or changes its role.
+    /// The service is starting, stopping or changing its role.
     Busy,
 }
 
@@ -64,7 +66,7 @@ pub struct FileJobResult {
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// Whether the service can be started, if necessary with the previous version of its files.
     pub has_files: bool,
-    /// The job left files as they are, because this resource needs them for its stop.
+    /// The resource that must stop before the job can change the files, because its stop may need the installed ones.
     pub awaits_stop_of: Option<ResourceId>,
 }
 
@@ -72,7 +74,7 @@ impl FileJobResult {
     /// The result of a job that could not run.
     pub fn failed(error: &FileError) -> Self {
         Self {
-            status: unfit(error),
+            status: unfit_status(error),
             note: String::new(),
             placement_dependencies: BTreeSet::new(),
             has_files: false,
@@ -95,7 +97,7 @@ impl Job {
             return self.blocked_result(service, &installer.ledger);
         }
         let mut template_reads = TemplateReads::default();
-        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| unfit(&error));
+        let status = installer.run_job(self, &mut template_reads).unwrap_or_else(|error| unfit_status(&error));
         FileJobResult {
             status,
             note: installer.ledger.note.clone(),
@@ -105,17 +107,21 @@ impl Job {
         }
     }
 
-    /// The set of this job. None: it no longer exists, or the node is not eligible for it.
+    /// The file set that this job is about. None if it no longer exists, or if the node is not eligible for it.
     fn local_set(&self) -> Option<&FileSet> {
         self.sets.sets.get(&self.set).filter(|set| set.eligible_nodes.contains_key(&self.node))
     }
 
     /// The result of a job that changes nothing, because `service` needs the installed files for its stop.
     fn blocked_result(&self, service: ResourceId, ledger: &FileLedger) -> FileJobResult {
-        let service_stays =
-            self.sets.services.get(&service).is_some_and(|facts| facts.eligible_nodes.contains(&self.node));
+        let service_stays = self
+            .sets
+            .services
+            .get(&service)
+            .is_some_and(|service_facts| service_facts.eligible_nodes.contains(&self.node));
         let (status, note) = if self.local_set().is_some() && service_stays {
-            // The planner never stops a service for the files of another one, so an operator must.
+            // The planner never stops one service to free files for another. So ask the operator to restart the
+            // service.
             let reason = format!("{service} needs the present ones for its stop; `hafen restart {service}` frees them");
             (FileStatus::Unfit(reason), String::new())
         } else {
@@ -132,7 +138,7 @@ impl Job {
         }
     }
 
-    /// Whether a set of this service has this path on the node.
+    /// Whether one of the file sets of `service` has a file at `path` on this node.
     fn has_file_for(&self, service: &ResourceId, path: &str) -> bool {
         self.sets
             .sets
@@ -140,7 +146,7 @@ impl Job {
             .any(|(id, set)| service_of(id, set) == Some(service) && has_path_on(set, path, &self.node))
     }
 
-    /// The service of a ledger, if it has a claim on the node.
+    /// The service that uses the files recorded in `ledger`, if that service has a claim on this node.
     fn claimed_service<'l>(&self, ledger: &'l FileLedger) -> Option<&'l ResourceId> {
         ledger.service.as_ref().filter(|service| self.claimed.contains(*service))
     }
@@ -156,14 +162,15 @@ impl<M: FileHost> Installer<'_, M> {
         }
     }
 
-    /// A service with a claim that would lose files if this set were removed.
+    /// The service that prevents removing this file set: it has a claim on this node, and would lose files that it
+    /// uses.
     fn service_blocking_removal(&self, job: &Job) -> Option<ResourceId> {
         if job.kind == JobKind::Abandon || planted(Planted::FilesLeaveEarly) {
             return None;
         }
         let service = match &self.ledger.service {
             Some(service) => service,
-            // A ledger of an older release does not name its service.
+            // Older releases of hafen did not record the service, so take it from the manifests.
             None => job.sets.sets.get(&self.id)?.service.as_ref()?,
         };
         if !job.claimed.contains(service) || self.ledger.paths_in_use().all(|path| job.has_file_for(service, path)) {
@@ -172,9 +179,10 @@ impl<M: FileHost> Installer<'_, M> {
         Some(service.clone())
     }
 
-    /// Another service with a claim whose files this set would replace.
+    /// The service that prevents updating this file set: it has a claim on this node, and uses files that the update
+    /// would replace for another service.
     fn service_blocking_update(&self, job: &Job, set: &FileSet) -> Option<ResourceId> {
-        // The service was renamed, and has yet to stop under its previous name.
+        // The service was renamed in the manifests, and still has to be stopped under its old name.
         if let Some(service) = job.claimed_service(&self.ledger)
             && !job.sets.services.contains_key(service)
         {
@@ -182,7 +190,8 @@ impl<M: FileHost> Installer<'_, M> {
         }
         for other_ledger in self.host.other_ledgers(&self.id) {
             let Some(service) = job.claimed_service(&other_ledger) else { continue };
-            // A file that moves between two sets of one service changes as it does within a set.
+            // Two file sets of the same service do not block each other. A file that moves between them is updated like
+            // any other change.
             if Some(service) == service_of(&self.id, set) {
                 continue;
             }
@@ -195,7 +204,8 @@ impl<M: FileHost> Installer<'_, M> {
         None
     }
 
-    /// Prepares the newest version, and installs the usable one where that disturbs no service.
+    /// Renders and checks the newest version of the files. Then installs the newest usable version, if that disturbs no
+    /// service.
     fn reconcile(&mut self, job: &Job, set: &FileSet, template_reads: &mut TemplateReads) -> FileResult<FileStatus> {
         if matches!(job.kind, JobKind::EndTrial | JobKind::Cleanup) {
             self.update_progress(|progress| progress.on_trial = false)?;
@@ -203,27 +213,30 @@ impl<M: FileHost> Installer<'_, M> {
         if job.kind == JobKind::Cleanup {
             self.update_ledger(|ledger| ledger.refused = None)?;
         }
-        let problem = self.prepare(job, set, template_reads).unwrap_or_else(|error| Some(unfit(&error)));
+        let newest_version_problem =
+            self.prepare_newest_version(job, set, template_reads).unwrap_or_else(|error| Some(unfit_status(&error)));
         let status = self.reconcile_usable_version(job, set)?;
-        // These two make the cluster act, so a problem of the newest version must not hide them.
+        // `Outdated` and `OnTrial` make the cluster act, so they take precedence over a problem with the newest
+        // version.
         if matches!(status, FileStatus::Outdated | FileStatus::OnTrial) {
             return Ok(status);
         }
         let refused = self.ledger.refused.clone().map(FileStatus::Refused);
-        Ok(problem.or(refused).unwrap_or(status))
+        Ok(newest_version_problem.or(refused).unwrap_or(status))
     }
 
     fn reconcile_usable_version(&mut self, job: &Job, set: &FileSet) -> FileResult<FileStatus> {
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = ledger.usable_version() else { return Ok(FileStatus::Deferred) };
-        let edits = if job.kind == JobKind::Cleanup { ManualEdits::Overwrite } else { ManualEdits::Keep };
+        let edit_policy =
+            if job.kind == JobKind::Cleanup { ManualEditPolicy::Overwrite } else { ManualEditPolicy::Keep };
         match job.activity {
             ServiceActivity::Busy => return Ok(FileStatus::Deferred),
-            ServiceActivity::Runs(role) => return self.reconcile_running(version, role, &set.on_change, edits),
+            ServiceActivity::Runs(role) => return self.reconcile_running(version, role, &set.on_change, edit_policy),
             ServiceActivity::Idle | ServiceActivity::Unknown => {}
         }
         if self.id.resource().is_none() {
-            return self.reconcile_node_files(version, edits);
+            return self.reconcile_node_files(version, edit_policy);
         }
         if !version.below_mount.is_empty() || self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
@@ -232,7 +245,7 @@ impl<M: FileHost> Installer<'_, M> {
         if job.activity == ServiceActivity::Unknown && self.would_replace_other_version(version)? {
             return Ok(FileStatus::Deferred);
         }
-        let status = self.install_unless_edited(version, Role::Started, edits)?;
+        let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
         if job.activity == ServiceActivity::Idle {
             // The service is stopped, so its next start reads these files, no matter who starts it.
             self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)?;
@@ -256,15 +269,17 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(false)
     }
 
-    /// Renders, stores and checks the newest version. Returns why it cannot be used yet.
-    fn prepare(
+    /// Renders, stores and checks the newest version of the files. Returns a status if that version cannot be used yet,
+    /// and None if it can.
+    fn prepare_newest_version(
         &mut self,
         job: &Job,
         set: &FileSet,
         template_reads: &mut TemplateReads,
     ) -> FileResult<Option<FileStatus>> {
         let mut placements = Arc::clone(&job.placements);
-        // While a service moves, the files keep naming its last node.
+        // While a service is moving, it has no node. Templates then see the node on which it ran last, so the files do
+        // not change in between.
         for (resource, node) in &self.ledger.last_nodes {
             if placements.get(resource).is_none_or(|placement| placement.node.is_none()) {
                 Arc::make_mut(&mut placements).entry(resource.clone()).or_default().node = Some(node.clone());
@@ -308,7 +323,7 @@ impl<M: FileHost> Installer<'_, M> {
         }
     }
 
-    /// Renders a set for all of its roles, with its secrets decrypted.
+    /// Renders a file set for all of its roles, with its secrets decrypted.
     pub(super) fn render(
         &self,
         renderer: &Renderer,
@@ -348,8 +363,8 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(version)
     }
 
-    /// Treats files that already have the rendered content as loaded. A service that runs with them needs no restart,
-    /// and has the role for which they were rendered.
+    /// If the files on disk already have the rendered content, records them as loaded. A service that runs with them
+    /// then needs no restart. It is assumed to have the role for which the files were rendered.
     fn adopt_matching_files(&mut self, version: &FileSetVersion) -> FileResult {
         for files in version.files_by_role() {
             if !self.required_changes(files)?.is_empty() {
@@ -367,7 +382,7 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(())
     }
 
-    /// Checks the newest version, unless it has passed already.
+    /// Runs the checks of the newest version of the files, unless that version has passed them already.
     pub(super) fn check_newest(&mut self) -> FileResult {
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = &ledger.newest else { return Ok(()) };
@@ -381,17 +396,18 @@ impl<M: FileHost> Installer<'_, M> {
         self.update_ledger(FileLedger::mark_checked)
     }
 
-    /// Installs files, unless that would only undo a manual edit that is to be kept.
+    /// Installs the files of a role. With [`ManualEditPolicy::Keep`], files that were installed already and then edited
+    /// by hand are left alone, and the edit is reported.
     fn install_unless_edited(
         &mut self,
         version: &FileSetVersion,
         role: Role,
-        edits: ManualEdits,
+        edit_policy: ManualEditPolicy,
     ) -> FileResult<FileStatus> {
         let files = version.files_for(role);
-        if self.progress.installed_digest == Some(digest_of(files)) && edits == ManualEdits::Keep {
+        if self.progress.installed_digest == Some(digest_of(files)) && edit_policy == ManualEditPolicy::Keep {
             for (path, entry) in files {
-                if self.host.read_entry(path)?.is_some_and(|on_disk| on_disk != *entry) {
+                if self.host.read_entry(path)?.is_some_and(|file_on_disk| file_on_disk != *entry) {
                     return Ok(FileStatus::Edited(path.clone()));
                 }
             }
@@ -406,7 +422,7 @@ impl<M: FileHost> Installer<'_, M> {
         version: &FileSetVersion,
         role: Role,
         on_change: &OnChange,
-        edits: ManualEdits,
+        edit_policy: ManualEditPolicy,
     ) -> FileResult<FileStatus> {
         let desired_digest = Some(digest_of(version.files_for(role)));
         let has_loaded_files = self.progress.loaded_digest == desired_digest;
@@ -414,7 +430,7 @@ impl<M: FileHost> Installer<'_, M> {
             self.check_disk_space(version, role)?;
             return Ok(FileStatus::Outdated);
         }
-        let status = self.install_unless_edited(version, role, edits)?;
+        let status = self.install_unless_edited(version, role, edit_policy)?;
         if self.progress.loaded_digest != desired_digest && on_change.is_in_place() {
             return Ok(FileStatus::Outdated);
         }
@@ -424,8 +440,8 @@ impl<M: FileHost> Installer<'_, M> {
             if self.progress.on_trial {
                 return Ok(FileStatus::OnTrial);
             }
-            // An unpromoted copy has not tried the files of the promoted role, so it keeps the previous version if they
-            // differ.
+            // An unpromoted replica has not tried the files of the promoted role. If those files have changed, keep the
+            // previous version as a fallback.
             let has_same_promoted_files =
                 self.ledger.previous.as_ref().is_some_and(|previous| previous.promoted == version.promoted);
             if role != Role::Unpromoted || has_same_promoted_files {
@@ -437,8 +453,12 @@ impl<M: FileHost> Installer<'_, M> {
 
     /// Installs files that belong to no resource, and runs their `onChange`. If that fails, restores the previous
     /// files.
-    fn reconcile_node_files(&mut self, version: &FileSetVersion, edits: ManualEdits) -> FileResult<FileStatus> {
-        let status = self.install_unless_edited(version, Role::Started, edits)?;
+    fn reconcile_node_files(
+        &mut self,
+        version: &FileSetVersion,
+        edit_policy: ManualEditPolicy,
+    ) -> FileResult<FileStatus> {
+        let status = self.install_unless_edited(version, Role::Started, edit_policy)?;
         let Err(error) = self.run_on_change(&version.on_change) else {
             self.update_ledger(FileLedger::end_trial)?;
             return Ok(status);
@@ -446,9 +466,10 @@ impl<M: FileHost> Installer<'_, M> {
         if self.fall_back(&error.to_string())?
             && let Some(previous) = self.ledger.previous.clone()
         {
-            return self.reconcile_node_files(&previous, ManualEdits::Keep);
+            return self.reconcile_node_files(&previous, ManualEditPolicy::Keep);
         }
-        // The files are not the cause. From now on only the command is tried again.
+        // There are no previous files, or the command fails with them too. Keep the installed files, and retry only the
+        // command from now on.
         self.update_ledger(FileLedger::end_trial)?;
         Err(error)
     }
@@ -466,13 +487,13 @@ impl<M: FileHost> Installer<'_, M> {
         self.update_progress(|progress| progress.loaded_digest = progress.installed_digest)
     }
 
-    /// Stops managing the set, and leaves its files in place.
+    /// Stops managing the file set, and leaves its files in place.
     fn abandon(&mut self) -> FileResult<FileStatus> {
         let mut notes = vec!["the files stay, because their service runs on".to_owned()];
-        for (path, managed) in &self.ledger.managed_paths {
-            if let Some(original) = &managed.original {
-                let backup = self.host.back_up(path, original)?;
-                notes.push(format!("what {path} replaced is kept as {backup}"));
+        for (path, managed_record) in &self.ledger.managed_paths {
+            if let Some(original) = &managed_record.original {
+                let backup_path = self.host.back_up(path, original)?;
+                notes.push(format!("what {path} replaced is kept as {backup_path}"));
             }
         }
         Arc::make_mut(&mut self.ledger).note = notes.join("; ");
@@ -480,14 +501,15 @@ impl<M: FileHost> Installer<'_, M> {
         Ok(FileStatus::Removed)
     }
 
-    /// Removes the files of the set, and restores the originals.
+    /// Removes the files of the file set, and restores the originals.
     fn remove(&mut self) -> FileResult<FileStatus> {
         if self.unit_invocation_id()?.is_some() {
             return Ok(FileStatus::Deferred);
         }
         let ledger = Arc::clone(&self.ledger);
         self.install(&FileSetVersion::default(), Role::Started)?;
-        // The command may need the files that are gone now, so its failure is only noted.
+        // The `onChange` command may need the files that were just removed. So its failure only goes into the message
+        // for operators.
         if self.id.resource().is_none()
             && let Some(version) = ledger.usable_version()
             && let Err(error) = self.run_on_change(&version.on_change)
@@ -505,21 +527,22 @@ impl<M: FileHost> Installer<'_, M> {
 
 /// What a job does with an installed file that somebody has edited.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum ManualEdits {
+enum ManualEditPolicy {
     Keep,
     Overwrite,
 }
 
-/// The resource that reads the files of a set.
+/// The resource that reads the files of a file set.
 fn service_of<'a>(id: &'a FileSetId, set: &'a FileSet) -> Option<&'a ResourceId> {
     id.resource().or(set.service.as_ref())
 }
 
-fn unfit(error: &FileError) -> FileStatus {
+fn unfit_status(error: &FileError) -> FileStatus {
     FileStatus::Unfit(error.to_string())
 }
 
-/// Whether a check failed only because the address of the service is on another node, as `nginx -t` does.
+/// Whether a check command failed only because it could not bind the service's IP address, which is on another node.
+/// `nginx -t` fails in this way.
 pub(super) fn is_missing_address_error(sets: &FileSets, id: &FileSetId, error: &FileError) -> bool {
     /// The C library's text for `EADDRNOTAVAIL`.
     const ADDRESS_NOT_AVAILABLE: &str = "Cannot assign requested address";

@@ -1,4 +1,5 @@
-//! What a node remembers about a set. It is stored as JSON, so a new field needs only a default.
+//! What a node stores about a file set: its ledger, and its installation progress. Both are stored as JSON, so a new
+//! field needs only a default value.
 
 use crate::analysis::digest_of;
 use hafen_model::text::redact::REDACTED;
@@ -7,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+/// Everything that a node stores about one file set.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct FileSetRecords {
     pub ledger: Arc<FileLedger>,
@@ -26,22 +28,24 @@ pub struct FileEntry {
     pub mode: u32,
 }
 
-/// By path.
+/// The files of a file set, by path.
 pub(super) type FileEntries = BTreeMap<String, FileEntry>;
 
-/// The state of a set that must survive a power loss. It changes with the content of the files, and not in a failover.
+/// A node's persistent record of a file set: the rendered versions, and the paths that hafen manages. It must survive a
+/// power loss. It changes when the content of the files does, so a failover need not write it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileLedger {
+    /// The version of the files that was rendered last.
     pub(super) newest: Option<FileSetVersion>,
     /// Whether `newest` has passed its check.
     pub(super) checked: bool,
-    /// Why the service failed with `newest`.
+    /// The error with which the service failed after loading `newest`. While it is set, `newest` is not used.
     pub(super) refused: Option<String>,
     /// The service failed with `newest` on another node, so it must not become the version to fall back to.
     #[serde(rename = "doubted")]
     pub(super) refused_elsewhere: bool,
-    /// The stamp of the set from which `newest` comes.
+    /// The digest of the templates and other inputs in the commit from which `newest` was rendered.
     stamp: Digest,
     /// `newest` differs from `previous` only because a service has moved.
     #[serde(rename = "only_moved")]
@@ -54,61 +58,68 @@ pub struct FileLedger {
     /// Directories that were created for the files.
     #[serde(rename = "folders")]
     pub(super) created_dirs: BTreeSet<String>,
-    /// Where the resources that the templates name ran last.
+    /// The last known node of each resource whose placement the templates read.
     #[serde(rename = "arrived")]
     pub(super) last_nodes: BTreeMap<ResourceId, NodeId>,
-    /// The resource that reads the files. It is stored here, because they stay while it runs, even without a manifest.
+    /// The resource that reads the files. It is stored here because the files must stay while the resource runs, even
+    /// after its manifest was removed.
     pub(super) service: Option<ResourceId>,
     /// A message for operators that says where the last backups are.
     pub(super) note: String,
 }
 
-/// A set, rendered for each of its roles.
+/// One version of a file set: its rendered files for each role, and the commands that belong to them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct FileSetVersion {
+    /// The files with which the service starts. For a promotable clone, these are the files of the unpromoted role.
     #[serde(rename = "first_role")]
     pub start_files: FileEntries,
+    /// The files of the promoted role. None if the service cannot be promoted.
     pub promoted: Option<FileEntries>,
     pub checks: Vec<CommandLine>,
     pub on_change: OnChange,
     pub unit: Option<String>,
+    /// The paths with `adopt: true`, where hafen may replace an existing file that it does not manage.
     pub adopted: BTreeSet<String>,
+    /// The paths that lie on a file system that the cluster mounts.
     pub below_mount: BTreeSet<String>,
     /// The secrets in the files, longest first. No output may show them.
     pub secrets: Vec<String>,
 }
 
-/// A path that the set uses.
+/// What hafen remembers about one path at which a file set has a file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct ManagedPath {
     /// The file that was there before hafen managed the path.
     pub original: Option<FileEntry>,
-    /// What hafen may have written there. Anything else is an edit by hand.
+    /// The digests of the files that hafen may have written to this path. Other content means an edit by hand.
     pub written: BTreeSet<Digest>,
+    /// The path lies on a file system that the cluster mounts.
     pub below_mount: bool,
 }
 
-/// Which files are installed and loaded. For a service, this is reset by a reboot, which also stops the service.
+/// Records which files of a file set are installed, and which ones its service has loaded. For the file set of a
+/// resource, a reboot resets this record, because it also stops the service.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstallProgress {
     /// The digest of the files in place. None while they are being replaced.
     #[serde(rename = "laid")]
     pub(super) installed_digest: Option<Digest>,
-    /// The digest of their version.
+    /// The digest of the [`FileSetVersion`] to which the installed files belong.
     pub(super) version: Option<Digest>,
-    /// The digest of the files that the service has read. None: it is unknown.
+    /// The digest of the files that the service has loaded. None if that is unknown.
     #[serde(rename = "taken")]
     pub(super) loaded_digest: Option<Digest>,
-    /// The claim whose start has begun.
+    /// The epoch of the claim under which the service's last start began.
     #[serde(rename = "started")]
     pub(super) start_epoch: Option<Epoch>,
     /// The service has just loaded new files. If it fails now, they are taken to be the cause.
     #[serde(rename = "trying")]
     pub(super) on_trial: bool,
-    /// systemd has yet to read changed units.
+    /// Unit files have changed, and `systemctl daemon-reload` has not run since.
     pub(super) units_changed: bool,
     /// The `InvocationID` that the systemd unit had when it was promoted.
     #[serde(rename = "promoted")]
@@ -116,7 +127,8 @@ pub struct InstallProgress {
 }
 
 impl FileLedger {
-    /// The version that may be put in place.
+    /// The version of the files that may be installed: the newest if it has passed its checks and the service has not
+    /// failed with it, otherwise the previous one.
     pub(super) fn usable_version(&self) -> Option<&FileSetVersion> {
         match &self.newest {
             Some(newest) if self.checked && self.refused.is_none() => Some(newest),
@@ -144,7 +156,8 @@ impl FileLedger {
         let has_same_secrets = self.newest.as_ref().is_some_and(|newest| newest.secrets == version.secrets);
         self.only_placement_changed =
             is_same_commit && has_same_secrets && (self.previous.is_none() || self.only_placement_changed);
-        // The previous version stays if it is still installed, or if its replacement has failed on another node.
+        // Keep the fallback version if it is still installed, or if the version that would replace it has failed on
+        // another node.
         let keeps_previous = self
             .previous
             .as_ref()
@@ -152,7 +165,7 @@ impl FileLedger {
         if !keeps_previous {
             self.previous = self.usable_version().cloned();
         }
-        // A return to the previous version needs no new check.
+        // If the new version equals the previous one, it has passed its checks already.
         self.checked = self.previous.take_if(|previous| *previous == version).is_some();
         self.newest = Some(version);
         self.refused = None;
@@ -162,14 +175,15 @@ impl FileLedger {
     /// Records that the newest version has passed its checks.
     pub(super) fn mark_checked(&mut self) {
         self.checked = true;
-        // The previous files name a node that a service has left, so falling back to them would not help.
+        // The files changed only because a service moved. The previous files name its old node, so falling back to them
+        // would not help.
         if self.only_placement_changed {
             self.previous = None;
         }
     }
 
-    /// The managed paths for which the set has rendered a file. This excludes paths that another set has only handed
-    /// over.
+    /// The managed paths for which this file set has rendered a file. A path that another file set has handed over is
+    /// not included until a file is rendered for it.
     pub(super) fn paths_in_use(&self) -> impl Iterator<Item = &String> {
         self.managed_paths.keys().filter(|path| self.versions().any(|version| version.start_files.contains_key(*path)))
     }
@@ -178,7 +192,7 @@ impl FileLedger {
         self.newest.iter().chain(&self.previous)
     }
 
-    /// The output of a command, without the secrets of the set.
+    /// The output of a command, without the secrets of the file set.
     pub fn redact(&self, output: String) -> String {
         self.versions().fold(output, |output, version| version.redact(output))
     }
@@ -203,7 +217,8 @@ impl FileSetVersion {
 }
 
 impl ManagedPath {
-    /// Whether nothing is lost if this is replaced. A power cut can leave a file empty.
+    /// Whether `entry` can be overwritten without a backup: it is the saved original, hafen wrote it, or it is empty. A
+    /// power cut can leave a file empty.
     pub fn is_known_content(&self, entry: &FileEntry) -> bool {
         entry.bytes.is_empty() || self.original.as_ref() == Some(entry) || self.written.contains(&digest_of(entry))
     }

@@ -1,12 +1,12 @@
 //! Rendered files: their content, and how they are installed on a node and removed again.
 //!
 //! `facts`: the nodes and services that templates see. `render` and `engine`: templates → texts. `analysis`: renders
-//! all sets of a commit once. `ledger`: what a node stores about a set. `job`: prepares and checks a set. `installer`:
-//! installs it around an action of its service. `install`: writes the files. `push_check`: checks a pushed commit.
-//! `machine`: the trait for IO. `memory`: its implementation for tests and the simulator.
+//! all file sets of a commit once. `ledger`: what a node stores about a file set. `job`: prepares and checks a file
+//! set. `installer`: installs it around an action of its service. `install`: writes the files. `push_check`: checks a
+//! pushed commit. `machine`: the trait for IO. `memory`: its implementation for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
-//! - no file is put in place before its whole set has passed the check;
+//! - no file is put in place before its whole file set has passed the check;
 //! - a file is replaced only after a copy of it is safe;
 //! - a service counts as having its files only after it has read them.
 //!
@@ -34,15 +34,15 @@ pub use facts::template_facts;
 pub use installer::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer};
 pub use job::{FileJobResult, Job, JobKind, ServiceActivity};
 pub use ledger::{FileEntry, FileLedger, FileSetRecords, InstallProgress};
-pub use machine::{Durability, FileHost, FileOwner, PathChanges};
+pub use machine::{Durability, FileHost, OwnerIds, PathChanges};
 pub use push_check::{FileSetProblem, check_file_sets};
 pub use render::{
     RenderContext, RenderedFile, RenderedFiles, Renderer, TemplateError, TemplateReads, secret_placeholders,
 };
 
-/// The largest template. Configuration files have a few KiB, and every node holds all templates in memory.
+/// The size limit of one template. Configuration files have a few KiB, and every node holds all templates in memory.
 pub const MAX_TEMPLATE_BYTES: usize = 256 << 10;
-/// The largest sum of the templates of a commit: a quarter of the size limit of a deployed configuration.
+/// The size limit of all templates of a commit together. It is a quarter of the size limit of a deployed configuration.
 pub const MAX_TOTAL_TEMPLATE_BYTES: usize = 16 << 20;
-/// The most files in a set. A start compares them all.
+/// The most files in one file set. Every start of the service compares them all with the disk.
 pub const MAX_FILES_PER_SET: usize = 1_000;

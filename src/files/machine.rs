@@ -5,10 +5,10 @@ use hafen_model::{FileSetId, SecretRefs};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// The new content of each path. None: the path is removed.
+/// The new content of each changed path. None means that the file at the path is removed.
 pub type PathChanges = BTreeMap<String, Option<FileEntry>>;
 
-/// Whether a write waits for the disk.
+/// Whether a write is flushed to the disk with fsync.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
     /// The write survives a power loss.
@@ -18,7 +18,7 @@ pub enum Durability {
 
 /// The numeric ids of a file's user and group.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct FileOwner {
+pub struct OwnerIds {
     pub user: u32,
     pub group: u32,
 }
@@ -27,21 +27,23 @@ pub struct FileOwner {
 pub trait FileHost {
     fn records(&self, set: &FileSetId) -> FileResult<FileSetRecords>;
     fn other_ledgers(&self, set: &FileSetId) -> Vec<Arc<FileLedger>>;
-    /// Stores and syncs a ledger. None deletes all records of the set.
+    /// Stores the persistent record of a file set, with fsync. If `ledger` is None, deletes all records of the file
+    /// set.
     fn save_ledger(&mut self, set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult;
     fn save_progress(&mut self, set: &FileSetId, progress: &InstallProgress) -> FileResult;
 
     fn read_entry(&self, path: &str) -> FileResult<Option<FileEntry>>;
-    /// The path with all links among its directories resolved, as far as they exist.
+    /// The path with the symbolic links among its parent directories resolved. It is unchanged if the directory does
+    /// not exist.
     fn real_path(&self, path: &str) -> String {
         path.to_owned()
     }
     fn has_dir(&self, path: &str) -> FileResult<bool>;
-    /// Writes a temporary file next to its path, and creates the parent directories.
+    /// Writes `entry` to a temporary file next to `path`, and creates missing parent directories.
     fn stage(&mut self, path: &str, entry: &FileEntry, durability: Durability) -> FileResult;
-    /// Puts the staged file in place.
+    /// Renames the temporary file that [`Self::stage`] wrote to `path`.
     fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult;
-    /// Removes the staged file, if there is one.
+    /// Removes the temporary file that [`Self::stage`] wrote for `path`, if there is one.
     fn discard_staged(&mut self, path: &str) -> FileResult;
     fn remove(&mut self, path: &str) -> FileResult;
     /// Removes a directory if it is empty.
@@ -50,14 +52,15 @@ pub trait FileHost {
     fn back_up(&mut self, path: &str, entry: &FileEntry) -> FileResult<String>;
 
     /// Looks up the ids of a user and a group. The default for each is the daemon's own.
-    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<FileOwner>;
+    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<OwnerIds>;
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>>;
-    /// Runs a command that sees the file system with these changes applied. No other process sees them.
+    /// Runs a check command that sees the file system with the changes in `overlay` applied. No other process sees
+    /// them.
     fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult;
-    /// Runs the `onChange` of files that belong to no resource.
+    /// Runs the `onChange` command of a file set that belongs to no resource.
     fn run_on_change(&mut self, set: &FileSetId, command: &[String]) -> FileResult;
     /// Runs the equivalent of `systemctl daemon-reload`.
     fn reload_units(&mut self) -> FileResult;
-    /// systemd's `InvocationID` of a unit, which changes with every start. None: the unit does not run.
+    /// systemd's `InvocationID` of a unit, which changes with every start. None if the unit does not run.
     fn unit_invocation_id(&self, unit: &str) -> FileResult<Option<String>>;
 }

@@ -1,17 +1,19 @@
-//! A machine in memory, for the simulator and for tests. It can die after any step, and its disk can be full.
+//! A fake [`FileHost`] in memory, for the simulator and for tests. It can simulate a crash after any step, and a full
+//! disk.
 
 use super::install::parent_dirs;
 use super::{
-    Durability, FileEntry, FileError, FileHost, FileLedger, FileOwner, FileResult, FileSetRecords, InstallProgress,
+    Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords, InstallProgress, OwnerIds,
     PathChanges,
 };
 use hafen_model::{FileSetId, SecretRefs};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// A file with this word fails its check.
+/// The simulated check command fails for a file that contains this word.
 pub const FAILS_CHECK_MARKER: &str = "misspelt";
-/// A file with this word passes its check, but whoever reads it fails.
+/// A file that contains this word passes the simulated check, but makes the service or `onChange` command that reads it
+/// fail.
 pub const FAILS_READER_MARKER: &str = "poisoned";
 
 /// A simulated failure.
@@ -34,7 +36,8 @@ impl From<InMemoryError> for FileError {
     }
 }
 
-/// A command is a path prefix here: a check or an `onChange` reads all files whose paths have this prefix.
+/// A fake machine whose files are in memory. It runs no programs: the first word of a check or `onChange` command is a
+/// path prefix, and the command reads all files below it.
 #[derive(Debug, Clone, Default)]
 pub struct InMemoryFileHost {
     pub files: BTreeMap<String, FileEntry>,
@@ -43,10 +46,11 @@ pub struct InMemoryFileHost {
     pub records: BTreeMap<FileSetId, FileSetRecords>,
     /// The copies of edited files.
     pub backups: Vec<FileEntry>,
-    /// What the `onChange` of each set read last.
+    /// For each file set, the file content that its `onChange` command read in its last run.
     pub last_on_change_input: BTreeMap<FileSetId, String>,
     pub is_full: bool,
-    /// The daemon dies after so many changing steps. At 0 it is dead, and all of them fail.
+    /// A countdown to a simulated crash of the daemon. Each write or command decrements it, and fails once it is 0.
+    /// With None, the daemon never crashes.
     pub steps_left: Option<u32>,
     unsynced_paths: BTreeSet<String>,
 }
@@ -58,7 +62,8 @@ impl InMemoryFileHost {
         files.map(|(_, entry)| String::from_utf8_lossy(&entry.bytes)).collect()
     }
 
-    /// Empties the files that were not synced, and forgets the progress of services, as a power loss does.
+    /// Simulates a power loss: empties the files that were not synced, and forgets which files the services have
+    /// loaded.
     pub fn lose_power(&mut self) {
         for path in std::mem::take(&mut self.unsynced_paths) {
             self.files.entry(path).and_modify(|entry| entry.bytes.clear());
@@ -70,7 +75,7 @@ impl InMemoryFileHost {
 
     /// Counts a step that changes something, and fails if the daemon has died.
     fn consume_step(&mut self) -> FileResult {
-        self.steps_left = self.steps_left.map(|left| left.saturating_sub(1));
+        self.steps_left = self.steps_left.map(|remaining_steps| remaining_steps.saturating_sub(1));
         if self.steps_left == Some(0) {
             return Err(InMemoryError::DaemonDead.into());
         }
@@ -107,7 +112,7 @@ impl FileHost for InMemoryFileHost {
 
     fn save_progress(&mut self, set: &FileSetId, progress: &InstallProgress) -> FileResult {
         self.consume_step()?;
-        // The progress of a service is kept in a tmpfs.
+        // For a service, the real host stores this record in a tmpfs, so a full disk does not affect it.
         if set.resource().is_none() {
             self.require_disk_space()?;
         }
@@ -170,8 +175,8 @@ impl FileHost for InMemoryFileHost {
         Ok(format!("copy {}", self.backups.len()))
     }
 
-    fn resolve_owner(&self, _: Option<&str>, _: Option<&str>) -> FileResult<FileOwner> {
-        Ok(FileOwner { user: 0, group: 0 })
+    fn resolve_owner(&self, _: Option<&str>, _: Option<&str>) -> FileResult<OwnerIds> {
+        Ok(OwnerIds { user: 0, group: 0 })
     }
 
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>> {
@@ -180,9 +185,11 @@ impl FileHost for InMemoryFileHost {
 
     fn run_check(&mut self, command: &[String], overlay: &PathChanges) -> FileResult {
         self.consume_step()?;
-        let mut overlaid = Self { files: self.files.clone(), ..Self::default() };
-        overlaid.files.extend(overlay.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
-        let text = overlaid.read_by_prefix(&command[0]);
+        let mut overlaid_host = Self { files: self.files.clone(), ..Self::default() };
+        overlaid_host
+            .files
+            .extend(overlay.iter().map(|(path, entry)| (path.clone(), entry.clone().unwrap_or_default())));
+        let text = overlaid_host.read_by_prefix(&command[0]);
         match text.lines().find(|line| line.contains(FAILS_CHECK_MARKER)) {
             Some(line) => Err(InMemoryError::CommandFailed(line.to_owned()).into()),
             None => Ok(()),

@@ -11,12 +11,13 @@ pub struct FileSetProblem {
     pub set: FileSetId,
     #[serde(rename = "why")]
     pub reason: String,
-    /// A file that hafen does not manage is at one of its paths.
+    /// The problem is that a file which hafen does not manage already exists at a path of the file set.
     #[serde(rename = "in_the_way")]
     pub is_path_conflict: bool,
 }
 
-/// Renders and checks sets on a node, and changes nothing. Skips the remaining sets once `is_past_deadline` holds.
+/// Renders and checks the file sets for one node without installing them, and returns their problems. Skips the
+/// remaining file sets once `is_past_deadline` returns true.
 pub fn check_file_sets(
     host: &mut impl FileHost,
     sets: &Arc<FileSets>,
@@ -25,7 +26,7 @@ pub fn check_file_sets(
     is_past_deadline: impl Fn() -> bool,
 ) -> Vec<FileSetProblem> {
     let mut check =
-        PushCheck { renderer: Renderer::new(sets), node, placements, node_file_changes: PathChanges::new() };
+        FileSetChecker { renderer: Renderer::new(sets), node, placements, node_file_changes: PathChanges::new() };
     let mut problems = Vec::new();
     for (id, set) in &sets.sets {
         if !set.eligible_nodes.contains_key(node) || set.files().any(|(_, file)| file.below_mount) {
@@ -44,15 +45,16 @@ pub fn check_file_sets(
     problems
 }
 
-struct PushCheck<'a> {
+struct FileSetChecker<'a> {
     renderer: Renderer,
     node: &'a NodeId,
     placements: &'a Arc<ServicePlacements>,
-    /// The changes of the sets without a resource. They are written first, so the checks of services may rely on them.
+    /// The changes of the file sets that belong to no resource. These are installed first, so the check commands of
+    /// services may rely on them.
     node_file_changes: PathChanges,
 }
 
-impl PushCheck<'_> {
+impl FileSetChecker<'_> {
     fn check_set(&mut self, host: &mut impl FileHost, id: &FileSetId, set: &FileSet) -> FileResult {
         let mut installer = Installer::open(host, id.clone())?;
         let version = installer.render(&self.renderer, set, self.node, self.placements)?;

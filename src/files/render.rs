@@ -1,4 +1,4 @@
-//! Renders a set for one node and role, and notes what its templates read.
+//! Renders a file set for one node and role, and notes what its templates read.
 
 use super::engine::{MAX_STEPS, SECRET_PLACEHOLDER_PREFIX, template_environment};
 use hafen_model::text::suggest;
@@ -11,11 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The largest rendered file and set. A node keeps two versions of each role in memory.
+/// The size limit of one rendered file.
 const MAX_FILE_BYTES: usize = 1 << 20;
+/// The size limit of all rendered files of a file set. A node keeps two versions for each role in memory.
 const MAX_SET_BYTES: usize = 4 << 20;
 
-/// The files of a set, by path.
+/// The files of a file set, by path.
 pub type RenderedFiles = BTreeMap<String, RenderedFile>;
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
@@ -28,7 +29,7 @@ pub struct RenderedFile {
 }
 
 impl RenderedFile {
-    /// Such as `root:openldap 0640`.
+    /// The owner, group and mode for display, such as `root:openldap 0640`.
     pub fn owner_and_mode(&self) -> String {
         format!(
             "{}:{} {:04o}",
@@ -39,35 +40,35 @@ impl RenderedFile {
     }
 }
 
-/// What a rendering depends on, apart from the commit.
+/// The inputs for rendering a file set that do not come from the commit.
 #[derive(Clone, Copy)]
 pub struct RenderContext<'a> {
     pub node: &'a NodeId,
     pub role: Role,
     pub placements: &'a Arc<ServicePlacements>,
-    /// For each part of the set.
+    /// The values of the secrets by name, with one map for each part of the file set.
     pub secrets: &'a [BTreeMap<String, String>],
 }
 
-/// What templates have read.
+/// Which variables the templates accessed while they were rendered. This shows what the files depend on.
 #[derive(Debug, Clone, Default)]
 pub struct TemplateReads {
-    /// The text may differ from node to node.
+    /// A template read the current node, so the rendered text may differ from node to node.
     pub depends_on_node: bool,
     pub services: BTreeSet<ResourceId>,
-    /// The resources whose placement they read.
+    /// The resources for which a template read the nodes that they run on.
     pub placements_of: BTreeSet<ResourceId>,
-    /// One of these resources that does not run anywhere.
+    /// A resource whose node a template read, but which does not run anywhere.
     pub unplaced: Option<ResourceId>,
     has_read_secret: bool,
-    /// The last name that was not found.
+    /// The last variable or field that a template looked up and that does not exist.
     undefined_name: Option<UndefinedName>,
 }
 
 #[derive(Debug, Clone)]
 struct UndefinedName {
     name: String,
-    /// The names in the map in which it was looked up.
+    /// The names that do exist in the map in which `name` was looked up. They are used for a suggestion.
     defined_names: Vec<String>,
 }
 
@@ -95,10 +96,10 @@ enum ServiceLookupError {
 /// A mistake in a template.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct TemplateError {
-    /// The file that was rendered.
+    /// The destination path of the file that was being rendered.
     pub path: String,
     pub template: String,
-    /// Lines and columns are counted from 1.
+    /// The line of the mistake in the template. Lines and columns are counted from 1.
     pub line: u32,
     pub column: u32,
     pub width: u32,
@@ -112,7 +113,7 @@ impl fmt::Display for TemplateError {
     }
 }
 
-/// Placeholders for the secrets of each part of a set. A placeholder changes when its secret changes in git.
+/// Placeholders for the secrets of each part of a file set. A placeholder changes when its secret changes in git.
 pub fn secret_placeholders(set: &FileSet) -> Vec<BTreeMap<String, String>> {
     set.parts.iter().map(|part| placeholders_for(&part.secrets)).collect()
 }
@@ -127,11 +128,11 @@ fn placeholders_for(secrets: &SecretRefs) -> BTreeMap<String, String> {
     placeholders
 }
 
-/// Renders the sets of one commit. It compiles each template once.
+/// Renders the file sets of one commit. It compiles each template once.
 pub struct Renderer {
     values: Arc<TemplateValues>,
-    braces: Environment<'static>,
-    brackets: Environment<'static>,
+    brace_environment: Environment<'static>,
+    bracket_environment: Environment<'static>,
 }
 
 impl Renderer {
@@ -148,22 +149,22 @@ impl Renderer {
         }
         Self {
             values: Arc::new(values),
-            braces: template_environment(sets, Delimiters::Braces),
-            brackets: template_environment(sets, Delimiters::Brackets),
+            brace_environment: template_environment(sets, Delimiters::Braces),
+            bracket_environment: template_environment(sets, Delimiters::Brackets),
         }
     }
 
-    /// What the templates have read since the last call.
+    /// Returns which variables the templates have read since the last call, and resets that record.
     pub fn take_reads(&self) -> TemplateReads {
         std::mem::take(&mut lock(&self.values.reads))
     }
 
-    /// Renders all files of a set. An unknown set has none.
+    /// Renders all files of a file set. Returns no files for an unknown `id`.
     pub fn render(&self, id: &FileSetId, context: RenderContext<'_>) -> Result<RenderedFiles, TemplateError> {
         let values = &self.values;
-        let mut rendered = RenderedFiles::new();
+        let mut rendered_files = RenderedFiles::new();
         let mut total_bytes = 0;
-        let Some(set) = values.sets.sets.get(id) else { return Ok(rendered) };
+        let Some(set) = values.sets.sets.get(id) else { return Ok(rendered_files) };
         let service = self.service_function(id, set, context);
         for (part, secrets) in set.parts.iter().zip(context.secrets) {
             let variables = [
@@ -184,15 +185,16 @@ impl Renderer {
                 let mode = source.mode.unwrap_or(if has_secret { 0o600 } else { 0o644 });
                 let file =
                     RenderedFile { text, owner: source.owner.clone(), group: source.group.clone(), mode, has_secret };
-                rendered.insert(path.clone(), file);
+                rendered_files.insert(path.clone(), file);
             }
         }
-        Ok(rendered)
+        Ok(rendered_files)
     }
 
-    /// The function `service()` for the templates of a set.
+    /// The function `service()` for the templates of a file set.
     fn service_function(&self, id: &FileSetId, set: &FileSet, context: RenderContext<'_>) -> Value {
-        // The files are rendered before the service starts or is promoted here, so they assume that this has happened.
+        // The files are rendered before the service is started or promoted on this node, but are used afterwards. So
+        // templates see the service as already running here.
         let own_placement = match id.resource() {
             Some(resource) if context.role != Role::Unpromoted => Some((resource.clone(), context.node.clone())),
             Some(_) | None => None,
@@ -210,8 +212,10 @@ impl Renderer {
 
     fn render_file(&self, source: &FileSource, variables: &Value, remaining_bytes: usize) -> Result<String, Error> {
         let text = match source.delimiters {
-            Delimiters::Braces => self.braces.get_template(&source.template)?.render(variables.clone())?,
-            Delimiters::Brackets => self.brackets.get_template(&source.template)?.render(variables.clone())?,
+            Delimiters::Braces => self.brace_environment.get_template(&source.template)?.render(variables.clone())?,
+            Delimiters::Brackets => {
+                self.bracket_environment.get_template(&source.template)?.render(variables.clone())?
+            }
             Delimiters::None => {
                 self.values.sets.templates.get(&source.template).ok_or(ErrorKind::TemplateNotFound)?.clone()
             }
@@ -272,7 +276,7 @@ struct TemplateValues {
 }
 
 impl TemplateValues {
-    /// Creates a map that records its reads. A field without a value is undefined.
+    /// Creates a map for templates that records which fields they read. A field whose value is None is left out.
     fn tracked_map<'a>(
         &self,
         kind: TrackedMapKind,
@@ -293,7 +297,7 @@ impl TemplateValues {
         )
     }
 
-    /// The value of `service(name)`. `own_placement` overrides the node of the set's own resource.
+    /// The value of `service(name)`. `own_placement` overrides the node of the file set's own resource.
     fn service(
         &self,
         name: Option<ResourceId>,
@@ -301,7 +305,7 @@ impl TemplateValues {
         own_placement: Option<&(ResourceId, NodeId)>,
     ) -> Result<Value, ServiceLookupError> {
         let name = name.ok_or(ServiceLookupError::NoDefault)?;
-        let Some(facts) = self.sets.services.get(&name) else {
+        let Some(service_facts) = self.sets.services.get(&name) else {
             let known_names = self.sets.services.keys().map(ResourceId::as_str);
             return Err(match suggest::closest_match(name.as_str(), known_names) {
                 Some(suggestion) => {
@@ -311,21 +315,21 @@ impl TemplateValues {
             });
         };
         lock(&self.reads).services.insert(name.clone());
-        let placement = placements.get(&facts.resource).cloned().unwrap_or_default();
+        let placement = placements.get(&service_facts.resource).cloned().unwrap_or_default();
         let local_node =
-            own_placement.filter(|(own_resource, _)| *own_resource == facts.resource).map(|(_, node)| node);
+            own_placement.filter(|(own_resource, _)| *own_resource == service_facts.resource).map(|(_, node)| node);
         let node = local_node.or(placement.node.as_ref()).and_then(|node| self.nodes.get(node)).cloned();
 
         let fields = [
             ("name", Some(name.as_str().into())),
-            ("address", facts.address.clone().map(Value::from)),
-            ("params", Some(self.string_map(&facts.params))),
-            ("homes", Some(self.node_list(&facts.eligible_nodes))),
+            ("address", service_facts.address.clone().map(Value::from)),
+            ("params", Some(self.string_map(&service_facts.params))),
+            ("homes", Some(self.node_list(&service_facts.eligible_nodes))),
             ("nodes", Some(self.node_list(&placement.nodes))),
-            ("node", if facts.is_plain_clone { None } else { Some(node.into()) }),
+            ("node", if service_facts.is_plain_clone { None } else { Some(node.into()) }),
         ];
         Ok(self.tracked_map(
-            TrackedMapKind::Service { resource: facts.resource.clone(), is_local: local_node.is_some() },
+            TrackedMapKind::Service { resource: service_facts.resource.clone(), is_local: local_node.is_some() },
             fields,
         ))
     }

@@ -28,14 +28,15 @@ impl Work<'_> {
         } else {
             self.open_unreplicated(&volume, disk)?;
         }
-        // The guest can start with the old size. Reconciliation tries again, and reports the error.
+        // Ignore an error: the guest can start with the old size. The next reconciliation tries to grow the disk again,
+        // and reports the error.
         self.grow(&self.volume(id)?, None).ok();
         Ok(())
     }
 
     fn open_unreplicated(&self, volume: &GuestVolume, disk: &GuestDisk) -> GuestResult {
-        let existing = self.find_owned_volume(volume)?;
-        if let Some(OwnedVolume { stage: VolumeStage::Ready, size }) = existing {
+        let existing_volume = self.find_owned_volume(volume)?;
+        if let Some(OwnedVolume { stage: VolumeStage::Ready, size }) = existing_volume {
             if !volume.record.created {
                 self.report_disk(&volume.id, DiskReport::Made(size))?;
             }
@@ -50,7 +51,7 @@ impl Work<'_> {
         }
         let size = self.begin_disk_creation(&volume.id, disk)?;
         // An earlier attempt has left an incomplete volume.
-        if existing.is_some() {
+        if existing_volume.is_some() {
             self.host.remove_volume(volume)?;
         }
         self.host.create_volume(volume, size)?;
@@ -61,28 +62,31 @@ impl Work<'_> {
         self.fill_from_image(volume, disk, size)
     }
 
-    /// Looks for the volume of a disk. One that this cluster did not create is an error, unless an operator adopted it.
+    /// Looks for the volume of a disk. Fails if the volume exists but this cluster did not create it, unless an
+    /// operator has adopted it.
     pub(super) fn find_owned_volume(&self, volume: &GuestVolume) -> GuestResult<Option<OwnedVolume>> {
-        let Some(existing) = self.host.find_volume(volume)? else { return Ok(None) };
+        let Some(existing_volume) = self.host.find_volume(volume)? else { return Ok(None) };
         let record = &volume.record;
-        // A volume that an operator has just adopted may still carry the mark of a failed attempt to create it.
+        // A volume that an operator has just adopted may still be marked as incomplete, from hafen's failed attempt to
+        // create it. That marker must be ignored, or the volume would be overwritten.
         let is_newly_adopted = record.adopted
             && !record.created
             && self.cluster.state().feature_level >= STRICT_LEVEL
             && !planted(Planted::AdoptedDiskRemade);
-        if let Some(stage) = existing.stage
+        if let Some(stage) = existing_volume.stage
             && (stage == VolumeStage::Ready || !is_newly_adopted)
         {
-            return Ok(Some(OwnedVolume { stage, size: existing.size }));
+            return Ok(Some(OwnedVolume { stage, size: existing_volume.size }));
         }
         if !record.adopted {
             return Err(DiskError::Foreign { disk: volume.id.clone(), location: record.place.clone() }.into());
         }
         self.host.set_stage(volume, VolumeStage::Ready)?;
-        Ok(Some(OwnedVolume { stage: VolumeStage::Ready, size: existing.size }))
+        Ok(Some(OwnedVolume { stage: VolumeStage::Ready, size: existing_volume.size }))
     }
 
-    /// Fetches the image of a new disk, and asks the log for permission to create the disk. Returns its size.
+    /// Fetches the image of a new disk, and records in the Raft log that its creation begins, which the cluster may
+    /// refuse. Returns the size of the disk.
     pub(super) fn begin_disk_creation(&self, id: &DiskId, disk: &GuestDisk) -> GuestResult<SizeMib> {
         let was_adopted = self.volume(id)?.record.adopted;
         let image_size = match &disk.image {
@@ -139,7 +143,7 @@ impl Work<'_> {
         self.report_disk(&volume.id, DiskReport::Made(size))
     }
 
-    /// The size in the manifest, if the disk exists and is smaller.
+    /// The size to which a disk must grow: the size in the manifest, if the disk exists and is smaller. Otherwise None.
     pub(super) fn pending_size(&self, volume: &GuestVolume) -> Option<SizeMib> {
         let state = self.cluster.state();
         let desired_size = state.spec()?.guests.all.get(self.name)?.disks.get(&volume.id)?.size;
@@ -149,17 +153,18 @@ impl Work<'_> {
     /// Grows a disk that this node has open. If the guest runs, libvirt is informed of the new size.
     pub(super) fn grow(&self, volume: &GuestVolume, running_guest: Option<&Guest>) -> GuestResult {
         let Some(mut size) = self.pending_size(volume) else { return Ok(()) };
-        let is_pair = volume.record.place.is_drbd_pair();
-        if is_pair {
+        let is_drbd_pair = volume.record.place.is_drbd_pair();
+        if is_drbd_pair {
             if !self.host.drbd_status(volume)?.is_some_and(|status| status.is_in_sync()) {
                 return Err(DiskError::GrowsWhenInSync(size).into());
             }
-        } else if let Some(existing) = self.host.find_volume(volume)? {
-            // Somebody may have grown it by hand, and libvirt would truncate it to the size that it is given.
-            size = size.max(existing.size);
+        } else if let Some(existing_volume) = self.host.find_volume(volume)? {
+            // Somebody may have grown the volume by hand. Never pass a smaller size, because libvirt would truncate the
+            // volume.
+            size = size.max(existing_volume.size);
         }
         self.host.extend_volume(volume, size)?;
-        if is_pair {
+        if is_drbd_pair {
             self.host.drbd(volume, DrbdRequest::Resize(size))?;
         }
         if let Some(guest) = running_guest {
@@ -171,22 +176,23 @@ impl Work<'_> {
     /// Deletes this node's volume of a disk, unless something uses it.
     pub(super) fn destroy(&self, volume: &GuestVolume) -> GuestResult {
         let state = self.cluster.state();
-        if let Some(user) = self.host.volume_user(volume, &state.referenced_paths(&volume.id)) {
+        if let Some(disk_user) = self.host.volume_user(volume, &state.referenced_paths(&volume.id)) {
             if state.feature_level < STRICT_LEVEL {
-                return Err(DiskError::InUse(user).into());
+                return Err(DiskError::InUse(disk_user).into());
             }
-            // This report cancels the request. Otherwise the disk would be destroyed as soon as its user closes it.
-            return self.report_disk(&volume.id, DiskReport::InUse(user));
+            // Reporting the disk as in use cancels the request to destroy it. Otherwise the disk would be destroyed as
+            // soon as its user closes it.
+            return self.report_disk(&volume.id, DiskReport::InUse(disk_user));
         }
         self.report_disk(&volume.id, DiskReport::Destroys)?;
         self.take_down(volume)?;
-        let existing = match self.host.find_volume(volume) {
-            Ok(existing) => existing,
+        let existing_volume = match self.host.find_volume(volume) {
+            Ok(existing_volume) => existing_volume,
             Err(error) if volume.record.created => return Err(error),
-            // The location of a disk that was never created need not exist.
+            // The disk was never created, so its directory or volume group may not exist either.
             Err(_) => None,
         };
-        if existing.is_some_and(|existing| existing.stage.is_some()) {
+        if existing_volume.is_some_and(|existing_volume| existing_volume.stage.is_some()) {
             self.host.remove_volume(volume)?;
         }
         self.report_disk(&volume.id, DiskReport::Destroyed)

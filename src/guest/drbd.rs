@@ -1,9 +1,9 @@
-//! Disks that DRBD replicates between two nodes: which requests it gets, and when. Such a disk is called a pair.
-//! `state::disks` has the rules about replicas that are behind.
+//! Disks that DRBD replicates between two nodes: which requests hafen sends to DRBD, and when. Such a disk is called a
+//! pair. `state::disks` has the rules for a disk replica that is behind, which means that it has missed writes.
 
 use crate::disks::OwnedVolume;
 use crate::{
-    Attempt, DiskError, DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestError,
+    AttemptOutcome, DiskError, DiskReportError, DrbdDiskState, DrbdRequest, DrbdStatus, GuestClusterView, GuestError,
     GuestResult, GuestVolume, RETRY_INTERVAL, SETTLE_TIMEOUT, VolumeStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
@@ -12,19 +12,20 @@ use hafen_model::{DiskId, LogIndex, NodeId};
 use hafen_state::{DiskReplicaState, DiskReport, Refusal};
 use std::time::Duration;
 
-/// The answer to DRBD's `fence-peer` handler, which runs when a primary has lost its peer. Writes are blocked until
-/// then.
+/// hafen's answer to DRBD's `fence-peer` handler. DRBD runs the handler when a primary has lost its peer, and blocks
+/// writes until the handler exits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FencePeerVerdict {
-    /// The log says that the other replica is behind.
+    /// Writes may continue, because the Raft log has recorded that the peer's disk replica is outdated.
     ResumeWrites,
-    /// The handler must ask again: DRBD itself asks only once.
+    /// There is no decision yet. The handler script must ask again, because DRBD runs it only once.
     AskAgain,
     Refuse,
 }
 
 impl FencePeerVerdict {
-    /// Asks the log to record that the other replica of a disk is behind.
+    /// Proposes to record in the Raft log that the peer's replica of a disk is outdated, and returns the verdict for
+    /// the handler.
     pub fn request(cluster: &dyn GuestClusterView, node: &NodeId, disk: &DiskId) -> Self {
         let state = cluster.state();
         let Some(peer) = state.disks.get(disk).and_then(|record| record.place.peer_of(node)) else {
@@ -35,7 +36,8 @@ impl FencePeerVerdict {
         }
         match cluster.report_disk(disk, DiskReport::Behind(peer.clone())) {
             Ok(()) => Self::ResumeWrites,
-            // In the wrong phase the guest is paused here, and its migration may still succeed.
+            // `WrongPhase` means that the guest is paused here during a migration. The migration may still succeed, so
+            // ask again.
             Err(DiskReportError::NoAnswer | DiskReportError::Refused(Refusal::WrongPhase { .. })) => Self::AskAgain,
             Err(DiskReportError::Refused(_)) => Self::Refuse,
         }
@@ -43,14 +45,14 @@ impl FencePeerVerdict {
 }
 
 impl Work<'_> {
-    /// The guest's pairs that have a replica on this node.
+    /// The guest's DRBD disks that have a disk replica on this node.
     pub(super) fn local_pairs(&self) -> Vec<GuestVolume> {
         let state = self.cluster.state();
         let local_disks = state.disks_of(self.name).filter(|(_, record)| record.place.peer_of(self.node).is_some());
         local_disks.map(|(id, record)| GuestVolume { id: id.clone(), record: record.clone() }).collect()
     }
 
-    /// The node with the other replica.
+    /// The other node of a DRBD disk.
     fn peer<'v>(&self, volume: &'v GuestVolume) -> Result<&'v NodeId, DiskError> {
         volume.record.place.peer_of(self.node).ok_or_else(|| DiskError::NoReplicaOn(self.node.clone()))
     }
@@ -59,12 +61,12 @@ impl Work<'_> {
         self.report_disk(&volume.id, DiskReport::Behind(self.peer(volume)?.clone()))
     }
 
-    /// The status of a pair that must be up on this node.
+    /// The DRBD status of a disk. Fails if its DRBD resource is not up on this node.
     fn require_drbd_status(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
         Ok(self.host.drbd_status(volume)?.ok_or(DiskError::UnknownToDrbd)?)
     }
 
-    /// Promotes this node's replica, and writes the image of a new pair.
+    /// Makes this node the DRBD primary of a disk. If the disk is new, also writes its image.
     pub(super) fn open_pair(&self, volume: &GuestVolume, disk: &GuestDisk, timeout: Duration) -> GuestResult {
         let id = &volume.id;
         if !volume.record.created {
@@ -79,17 +81,18 @@ impl Work<'_> {
             return Ok(());
         }
         let Some(size) = volume.record.size else { return Ok(()) };
-        // If the peer has a complete volume, it has reported that before it connected, and the log refuses this report.
+        // Ask the cluster before overwriting the disk. If the peer already has a complete volume, it has reported that
+        // before it connected, and the cluster refuses this report.
         self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
         self.fill_from_image(&volume, disk, size)
     }
 
-    fn try_promote(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<Attempt> {
+    fn try_promote(&self, volume: &GuestVolume, status: DrbdStatus) -> GuestResult<AttemptOutcome> {
         let peer = self.peer(volume)?;
         if status.is_primary {
-            Ok(Attempt::Done(()))
+            Ok(AttemptOutcome::Done(()))
         } else if volume.record.created {
             self.try_promote_existing(volume, peer, status)
         } else {
@@ -97,43 +100,50 @@ impl Work<'_> {
         }
     }
 
-    /// Promotes the replica of a pair that has no data yet. This needs both nodes.
-    fn try_promote_new(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<Attempt> {
+    /// Tries to make this node the DRBD primary of a disk that has no data yet. Both nodes must be ready for that.
+    fn try_promote_new(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<AttemptOutcome> {
         let record = &volume.record;
-        // A connection is not enough, because the peer's DRBD may still have a volume of an earlier cluster. The peer
-        // reports its replica only after it has checked that volume.
+        // A DRBD connection is not enough, because the peer may still have a volume of an earlier cluster attached. So
+        // also wait for the peer's report, which it sends only after it has checked its volume.
         let peer_replica = record.copies.get(peer);
         if status.peer.is_none() || peer_replica.is_none_or(|replica| replica.state == DiskReplicaState::Down) {
             let peer_error = peer_replica.map(|replica| replica.error.clone()).unwrap_or_default();
-            return Ok(Attempt::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
+            return Ok(AttemptOutcome::Retry(DiskError::PeerNotReady { peer: peer.clone(), peer_error }.into()));
         }
         self.report_disk(&volume.id, DiskReport::Fills { size: record.size.unwrap_or_default(), percent: 0 })?;
         self.report_peer_behind(volume)?;
         let force = !status.is_peer_up_to_date();
-        Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
     }
 
-    /// Promotes the replica of a pair that has data, if this replica has the newest data.
-    fn try_promote_existing(&self, volume: &GuestVolume, peer: &NodeId, status: DrbdStatus) -> GuestResult<Attempt> {
+    /// Tries to make this node the DRBD primary of a disk that has data. That is allowed only if this node has the
+    /// newest data.
+    fn try_promote_existing(
+        &self,
+        volume: &GuestVolume,
+        peer: &NodeId,
+        status: DrbdStatus,
+    ) -> GuestResult<AttemptOutcome> {
         if let Err(error) = self.check_has_newest_data(volume, peer, status.disk_state) {
-            return Ok(Attempt::Retry(error.into()));
+            return Ok(AttemptOutcome::Retry(error.into()));
         }
-        // This node has the only claim, so a peer that still seems to be primary is powered off.
+        // This node has the only claim on the guest. So if DRBD still shows the peer as primary, the peer is in fact
+        // powered off.
         let has_peer = status.peer.is_some_and(|peer| !peer.is_primary);
         if !has_peer || !status.is_peer_up_to_date() {
             self.report_peer_behind(volume)?;
         }
         if has_peer {
-            return Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
+            return Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force: false })));
         }
         self.host.drbd(volume, DrbdRequest::Disconnect)?;
         // A resync may have begun before the disconnect, so the state is read again.
         let disk_state = self.require_drbd_status(volume)?.disk_state;
         if let Err(error) = self.check_has_newest_data(volume, peer, disk_state) {
-            return Ok(Attempt::Retry(error.into()));
+            return Ok(AttemptOutcome::Retry(error.into()));
         }
         let force = disk_state == DrbdDiskState::Outdated;
-        Ok(Attempt::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
+        Ok(AttemptOutcome::retry_on_error(self.host.drbd(volume, DrbdRequest::Promote { force })))
     }
 
     fn check_has_newest_data(
@@ -152,7 +162,7 @@ impl Work<'_> {
         }
     }
 
-    /// Brings this node's replica up, and lets it connect.
+    /// Brings the disk's DRBD resource up on this node, and lets it connect to its peer. Returns its status.
     pub(super) fn ensure_up(&self, volume: &GuestVolume) -> GuestResult<DrbdStatus> {
         let record = &volume.record;
         if !record.created
@@ -161,14 +171,15 @@ impl Work<'_> {
             self.report_disk(&volume.id, DiskReport::Made(size))?;
         }
         let behind = record.behind.get(self.node);
-        // The log entry since which the data of this replica cannot be trusted.
-        let untrusted_since = behind.filter(|behind| behind.doubted).map(|behind| behind.noted_at);
+        // The index of the log entry that marked this node's data as untrustworthy, if there is one. Such data is
+        // wiped.
+        let untrusted_since_index = behind.filter(|behind| behind.doubted).map(|behind| behind.noted_at);
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,
-            Some(status) if untrusted_since.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
+            Some(status) if untrusted_since_index.is_none() && status.disk_state != DrbdDiskState::Diskless => status,
             Some(_) | None => {
                 self.take_down(volume)?;
-                if let Some(noted_at) = untrusted_since {
+                if let Some(noted_at) = untrusted_since_index {
                     self.wipe(volume, noted_at)?;
                 }
                 self.bring_up(volume)?;
@@ -182,7 +193,7 @@ impl Work<'_> {
         Ok(status)
     }
 
-    /// Marks this node's replica as empty, so that it gets new metadata and a full resync.
+    /// Marks this node's disk replica as empty, so that it gets new DRBD metadata and a full resync.
     fn wipe(&self, volume: &GuestVolume, noted_at: LogIndex) -> GuestResult {
         self.report_disk(&volume.id, DiskReport::Wipes { noted_at })?;
         if self.find_owned_volume(volume)?.is_some() {
@@ -191,7 +202,7 @@ impl Work<'_> {
         self.report_disk(&volume.id, DiskReport::Wiped { noted_at })
     }
 
-    /// Reports that this node's replica has no data, and checks that the peer can provide it.
+    /// Reports that this node's disk replica has no data, and checks that the peer has the data for a full resync.
     fn prepare_full_resync(&self, volume: &GuestVolume) -> GuestResult {
         if !volume.record.behind.contains_key(self.node) {
             self.report_disk(&volume.id, DiskReport::Behind(self.node.clone()))?;
@@ -207,7 +218,7 @@ impl Work<'_> {
     /// Creates and formats the volume if necessary, and attaches it to DRBD.
     fn bring_up(&self, volume: &GuestVolume) -> GuestResult {
         let record = &volume.record;
-        let stage = self.find_owned_volume(volume)?.map(|existing| existing.stage);
+        let stage = self.find_owned_volume(volume)?.map(|existing_volume| existing_volume.stage);
         if record.created && matches!(stage, None | Some(VolumeStage::Allocated)) {
             self.prepare_full_resync(volume)?;
         }
@@ -228,7 +239,7 @@ impl Work<'_> {
         self.host.drbd(volume, DrbdRequest::Up)
     }
 
-    /// Takes this node's replica down, if the disk is a pair and is up.
+    /// Takes the disk's DRBD resource down on this node. Does nothing if the disk is not replicated or is down already.
     pub(super) fn take_down(&self, volume: &GuestVolume) -> GuestResult {
         if volume.record.place.is_drbd_pair() && self.host.drbd_status(volume)?.is_some() {
             self.host.drbd(volume, DrbdRequest::Down)?;
@@ -236,7 +247,8 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Reports which replica is behind or has caught up. `drbd_status` must have been read after `volume`.
+    /// Reports to the cluster which disk replica has missed writes or is in sync again. The caller must read
+    /// `drbd_status` after `volume`, so that the status is not older than the disk's record.
     pub(super) fn report_sync_state(&self, volume: &GuestVolume, drbd_status: DrbdStatus) -> GuestResult {
         let GuestVolume { id, record } = volume;
         let peer = self.peer(volume)?;
@@ -249,7 +261,7 @@ impl Work<'_> {
         if !drbd_status.is_primary || record.behind.contains_key(self.node) {
             return Ok(());
         }
-        // DRBD calls no handler for a broken disk.
+        // DRBD does not run the `fence-peer` handler when the local disk fails, so the failure is reported here.
         if drbd_status.disk_state == DrbdDiskState::Diskless {
             self.report_disk(id, DiskReport::Behind(self.node.clone()))
         } else if drbd_status.is_suspended && drbd_status.peer.is_none() {
@@ -262,7 +274,7 @@ impl Work<'_> {
         }
     }
 
-    /// Fails all writes of the guest that DRBD blocks.
+    /// Makes all writes fail that DRBD is blocking on the guest's disks.
     pub(super) fn abandon_suspended(&self) -> GuestResult {
         for volume in self.local_pairs() {
             if self.host.drbd_status(&volume)?.is_some_and(|drbd_status| drbd_status.is_suspended) {
@@ -272,10 +284,10 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Demotes the replicas of a guest whose process is gone.
+    /// Makes this node DRBD secondary for all disks of the guest. The guest's process must be gone.
     pub(super) fn demote_pairs(&self) -> GuestResult {
         for volume in self.local_pairs() {
-            self.retry(SETTLE_TIMEOUT, RETRY_INTERVAL, || Ok(Attempt::retry_on_error(self.demote(&volume))))?;
+            self.retry(SETTLE_TIMEOUT, RETRY_INTERVAL, || Ok(AttemptOutcome::retry_on_error(self.demote(&volume))))?;
         }
         Ok(())
     }
@@ -289,7 +301,7 @@ impl Work<'_> {
         }
         self.host.drbd(volume, DrbdRequest::Demote)?;
         if drbd_status.allows_two_primaries {
-            // Reconciliation on both nodes repeats this until it works.
+            // Ignore an error: reconciliation on both nodes retries this until it works.
             self.forbid_two_primaries(volume).ok();
         }
         Ok(())
@@ -304,7 +316,8 @@ impl Work<'_> {
             .map_err(|error| GuestError::ForbidTwoPrimaries(Box::new(error)))
     }
 
-    /// Takes this node's replicas down before it leaves, so that the other node's writes do not wait for a time-out.
+    /// Takes the guest's DRBD resources down before this node shuts down. Otherwise the peer's writes would block until
+    /// DRBD times out.
     pub fn take_down_pairs(&self) -> GuestResult {
         for volume in self.local_pairs() {
             self.take_down(&volume)?;

@@ -1,7 +1,7 @@
 //! Why an operation on a guest failed.
 //!
-//! The texts end up in the log and in `hafen status`, after the name of the guest or the disk. There is no error chain
-//! on that way, so a message includes its cause.
+//! The texts end up in the log and in `hafen status`, after the name of the guest or the disk. Only the message is
+//! stored there, without the chain of sources, so each message includes its cause.
 
 use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use hafen_model::{ActionKind, DiskId, NodeId};
@@ -9,7 +9,7 @@ use hafen_state::Refusal;
 use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 
-/// An error does not mean that the call had no effect.
+/// The result of an operation on a guest. After an error, the operation may still have had an effect.
 pub type GuestResult<T = ()> = Result<T, GuestError>;
 
 #[derive(Debug, Clone, thiserror::Error)]
@@ -54,7 +54,7 @@ impl GuestError {
 pub enum DiskError {
     #[error("there is no disk `{0}`")]
     Unknown(DiskId),
-    /// The log has the disk at this location, and the manifest at another.
+    /// The disk is recorded in the Raft log at this location, but its manifest names another one.
     #[error("it lies {0}")]
     OtherLocation(DiskLocation),
     #[error("it is not {0} any more, and no empty one is made: is that mounted?")]
@@ -78,7 +78,8 @@ pub enum DiskError {
     NoReplicaOn(NodeId),
     #[error("DRBD does not have it")]
     UnknownToDrbd,
-    /// `peer_error` is the last error that the peer has reported, or empty.
+    /// A new DRBD disk needs both nodes, and the peer is not ready. `peer_error` is the last error that the peer has
+    /// reported, or empty.
     #[error("a new disk needs {peer} too, which is not ready. {peer_error}")]
     PeerNotReady { peer: NodeId, peer_error: String },
     #[error("the copy on {peer} may be newer, and does not connect")]
@@ -91,7 +92,7 @@ pub enum DiskError {
     CreationNotBegun,
 }
 
-/// Why a live migration failed, or why its target is not ready.
+/// Why a live migration failed, or why its destination host is not ready.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum MigrationError {
     #[error("the move was given up")]
@@ -118,7 +119,7 @@ pub enum MigrationError {
     DiskNotInSync(DiskId),
 }
 
-/// Why a report about a disk may not be in the log.
+/// Why a report about a disk was not confirmed as committed to the Raft log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum DiskReportError {
     #[error("{0}")]
@@ -127,7 +128,8 @@ pub enum DiskReportError {
     NoAnswer,
 }
 
-/// The error of another node. Only its message is sent, so nothing may depend on which error it was.
+/// The error with which another node answered a request about a guest. Only its message is sent, so the caller cannot
+/// match on its kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[serde(transparent)]
 #[error("{0}")]

@@ -8,7 +8,8 @@ use serde::{Deserialize, Serialize};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The operations of one host on one guest.
+/// The operations on one guest that need the host's libvirt, processes or storage. The daemon and the simulator
+/// implement it.
 pub trait GuestHost {
     /// Monotonic time.
     fn now(&self) -> Duration;
@@ -16,14 +17,15 @@ pub trait GuestHost {
 
     /// Whether the guest has a process here.
     fn has_process(&self, guest: &Guest) -> GuestResult<bool>;
-    /// Sends SIGKILL, and does not wait.
+    /// Sends SIGKILL to the guest's process, and does not wait for its exit.
     fn kill(&self, guest: &Guest) -> GuestResult;
-    /// Whether the guest's process, if there is one, was never resumed. The mark lasts until the host reboots.
+    /// Whether the guest is marked as unresumed: its process, if there is one, was started paused and has never run. A
+    /// reboot of the host clears the mark.
     fn is_marked_unresumed(&self) -> GuestResult<bool>;
     fn set_unresumed_mark(&self, marked: bool) -> GuestResult;
     /// Checks that libvirt answers and that bridges and devices exist, and provides the CD-ROMs. For an incoming
     /// migration, it also checks that enough memory is free.
-    fn prepare_host(&self, guest: &Guest, start: StartKind) -> GuestResult;
+    fn prepare_host(&self, guest: &Guest, start_kind: StartKind) -> GuestResult;
     fn libvirt(&self, guest: &Guest, request: LibvirtRequest<'_>) -> GuestResult;
     fn is_paused(&self, guest: &Guest) -> GuestResult<bool>;
 
@@ -33,26 +35,29 @@ pub trait GuestHost {
     fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>>;
     fn forget_migration(&self) -> GuestResult;
 
-    /// None: the storage is readable, and the volume does not exist.
+    /// The size and creation stage of a disk's volume. Returns None only if the storage is readable and the volume does
+    /// not exist.
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>>;
     /// Creates a volume at [`VolumeStage::Allocated`].
     fn create_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
-    /// Marks a volume as this cluster's.
+    /// Stores a marker with the volume that says that this cluster owns it, and how far its creation has got.
     fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult;
-    /// Gives a volume at least this size.
+    /// Grows a volume to `size`, unless it is that large already.
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult;
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult;
-    /// Describes what uses a volume: a process, or one of these resources by a path that leads to it.
+    /// Describes who uses a volume: a process that has it open, or a resource in `resource_paths` whose path leads to
+    /// it. None if it is unused.
     fn volume_user(&self, volume: &GuestVolume, resource_paths: &[(ResourceId, String)]) -> Option<String>;
     /// Fetches and checks an image, and returns the size of the disk in it.
     fn fetch_image(&self, image: &DiskImage) -> GuestResult<SizeMib>;
     /// Writes a fetched image, and calls `progress` with the percentage at intervals.
     fn write_image(&self, volume: &GuestVolume, image: &DiskImage, progress: &dyn Fn(u8)) -> GuestResult;
-    /// Writes a number next to a disk file. A node that can read the number shares the directory.
+    /// Writes `token` to a small file next to a disk file. Another node that reads the same token has proved that the
+    /// directory is on shared storage.
     fn write_share_token(&self, volume: &GuestVolume, token: LogIndex) -> GuestResult;
     fn read_share_token(&self, volume: &GuestVolume) -> GuestResult<Option<LogIndex>>;
 
-    /// None: the DRBD resource is not up on this host.
+    /// The DRBD status of a disk. None if its DRBD resource is not up on this host.
     fn drbd_status(&self, volume: &GuestVolume) -> GuestResult<Option<DrbdStatus>>;
     fn drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> GuestResult;
 }
@@ -80,22 +85,24 @@ pub type GuestPeerResponse = Result<(), PeerRefusal>;
 /// What one node asks another about a guest.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GuestPeerRequest {
-    /// Prepare to receive the migration that this log entry began.
+    /// Asks the destination host to prepare for an incoming migration. Holds the index of the log entry that began the
+    /// migration.
     Prepare(LogIndex),
-    /// Confirm that this token is visible next to the disk's file.
+    /// Asks the node to confirm that it reads `token` from the file next to the disk's file. That proves that both
+    /// nodes share the directory.
     Shares { disk: DiskId, token: LogIndex },
 }
 
 #[derive(Debug, Clone, Copy)]
 pub enum LibvirtRequest<'a> {
-    /// Starts a paused process.
+    /// Starts the guest's QEMU process in the paused state.
     Create,
     Resume,
-    /// Presses the power button.
+    /// Presses the guest's ACPI power button.
     Shutdown,
     AbortMove,
-    /// Removes a stored definition, from which a host could start the guest by itself. Without one, this needs no
-    /// libvirt.
+    /// Removes the guest's persistent domain, from which libvirt could start the guest by itself. If there is none,
+    /// this succeeds even while libvirt is down.
     Undefine,
     Resize(&'a GuestVolume, SizeMib),
 }
@@ -107,7 +114,7 @@ pub enum MigrationProgress {
     Ended(GuestResult),
 }
 
-/// A disk with its record in the log.
+/// A disk of a guest, with the record that the cluster state has about it.
 #[derive(Debug, Clone)]
 pub struct GuestVolume {
     pub id: DiskId,
@@ -116,7 +123,7 @@ pub struct GuestVolume {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct VolumeInfo {
-    /// None: it does not carry this cluster's mark.
+    /// How far hafen has got with creating the volume. None if the volume has no marker of this cluster.
     pub stage: Option<VolumeStage>,
     pub size: SizeMib,
 }
@@ -125,7 +132,7 @@ pub struct VolumeInfo {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum VolumeStage {
     Allocated,
-    /// It has DRBD's metadata.
+    /// DRBD's metadata has been written to the volume.
     Formatted,
     Ready,
 }
@@ -135,9 +142,9 @@ pub enum VolumeStage {
 pub struct DrbdStatus {
     pub is_primary: bool,
     pub disk_state: DrbdDiskState,
-    /// None: the nodes are not connected.
+    /// The status of the other node. None if the nodes are not connected.
     pub peer: Option<DrbdPeer>,
-    /// It does not try to connect.
+    /// DRBD is in the state `StandAlone`: it does not try to connect to its peer.
     pub is_standalone: bool,
     /// Writes are blocked until the `fence-peer` handler answers.
     pub is_suspended: bool,
@@ -173,11 +180,12 @@ pub enum DrbdDiskState {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DrbdRequest {
-    /// Writes new metadata, which marks the replica as having no data.
+    /// Writes new metadata, which marks the disk replica as having no data.
     Format,
     Up,
     Down,
-    /// `discard`: if both replicas have changed, the changes of this one are discarded.
+    /// Connects to the peer. If `discard` is set and both nodes have changed the disk (split brain), this node's
+    /// changes are discarded.
     Connect {
         discard: bool,
     },
@@ -189,8 +197,8 @@ pub enum DrbdRequest {
     /// Sets `allow-two-primaries`, which a live migration needs.
     AllowTwo(bool),
     ResumeWrites,
-    /// Detaches the replica, and fails the blocked writes.
+    /// Detaches the local disk from DRBD, so that the blocked writes fail.
     Abandon,
-    /// Fails if the device stays smaller.
+    /// Grows the DRBD device to the size of its volumes. Fails if the device is then still smaller than this size.
     Resize(SizeMib),
 }

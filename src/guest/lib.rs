@@ -6,8 +6,9 @@
 //! Invariants:
 //! - libvirt may carry out a request long after its caller has given up. So every new process starts paused, with a
 //!   mark that says so, and is resumed only under a claim that allows it;
-//! - until the log says `Migrated`, the source's process is the guest; from then on the target's is. The source reports
-//!   this only after `virsh migrate` has exited with 0 and its process is gone;
+//! - during a migration, the process on the source host counts as the guest until the log says `Migrated`. From then
+//!   on, the process on the destination host does. The source reports `Migrated` only after `virsh migrate` has exited
+//!   with 0 and its process is gone;
 //! - a guest runs if its process does. Monitors and forced stops need no libvirt.
 //!
 //! The caller runs one operation on a guest at a time, apart from monitors and probes without a claim.
@@ -37,12 +38,12 @@ use lifecycle::GuestProbeResult;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// How often a condition is polled that will soon hold. It is short, because a guest is paused during some of the
-/// waits.
+/// The interval for polling a condition that will soon hold, such as the end of a migration. It is short, because the
+/// guest is paused during some of these waits.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// The pause before a program is run again.
+/// The pause before a failed request to libvirt or DRBD is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a process may take to exit, or DRBD to notice that it has.
+/// How long a guest's process may take to exit, or DRBD to notice that the process has closed its disk.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The exit codes of OCF 1.1 that actions on guests use.
@@ -50,7 +51,7 @@ const OCF_SUCCESS: ExecStatus = ExecStatus::Exited(0);
 const OCF_ERR_GENERIC: ExecStatus = ExecStatus::Exited(1);
 const OCF_NOT_RUNNING: ExecStatus = ExecStatus::Exited(7);
 
-/// Operates on one guest on one node.
+/// The context for all operations on one guest on one node: start, stop, migration, and the care of its disks.
 pub struct Work<'a> {
     pub host: &'a dyn GuestHost,
     pub cluster: &'a dyn GuestClusterView,
@@ -59,13 +60,13 @@ pub struct Work<'a> {
 }
 
 /// The result of one attempt in [`Work::retry`].
-enum Attempt<T = ()> {
+enum AttemptOutcome<T = ()> {
     Done(T),
     /// A later attempt may succeed. If no time is left, this is the error.
     Retry(GuestError),
 }
 
-impl<T> Attempt<T> {
+impl<T> AttemptOutcome<T> {
     fn retry_on_error(result: GuestResult<T>) -> Self {
         match result {
             Ok(value) => Self::Done(value),
@@ -75,7 +76,7 @@ impl<T> Attempt<T> {
 }
 
 impl Work<'_> {
-    /// Whether an action must wait for other operations on its guest.
+    /// Whether an action must wait for other operations on its guest. Monitors, and probes without a claim, need not.
     pub fn needs_lock(request: &AgentRequest) -> bool {
         request.epoch.is_some() && request.kind != ActionKind::Monitor
     }
@@ -104,7 +105,8 @@ impl Work<'_> {
         let uuid = request.definition.resource.params.get("uuid").cloned().unwrap_or_default();
         match self.cluster.state().effective_guest(self.name) {
             Some(guest) if guest.uuid == uuid => Arc::clone(guest),
-            // A node that was fenced must stop guests that the log no longer knows. The UUID is enough for that.
+            // A node that was fenced may have to stop a guest that the cluster state no longer has. The UUID from the
+            // request is enough for that.
             Some(_) | None => Arc::new(Guest { uuid, ..Guest::default() }),
         }
     }
@@ -126,14 +128,14 @@ impl Work<'_> {
         &self,
         timeout: Duration,
         interval: Duration,
-        mut attempt: impl FnMut() -> GuestResult<Attempt<T>>,
+        mut attempt: impl FnMut() -> GuestResult<AttemptOutcome<T>>,
     ) -> GuestResult<T> {
         let deadline = self.host.now() + timeout;
         loop {
             match attempt()? {
-                Attempt::Done(value) => return Ok(value),
-                Attempt::Retry(error) if self.host.now() >= deadline => return Err(error),
-                Attempt::Retry(_) => self.host.sleep(interval)?,
+                AttemptOutcome::Done(value) => return Ok(value),
+                AttemptOutcome::Retry(error) if self.host.now() >= deadline => return Err(error),
+                AttemptOutcome::Retry(_) => self.host.sleep(interval)?,
             }
         }
     }
@@ -142,7 +144,7 @@ impl Work<'_> {
         Ok(self.cluster.report_disk(disk, report)?)
     }
 
-    /// A disk with its latest record.
+    /// Looks up a disk in the current cluster state.
     fn volume(&self, id: &DiskId) -> GuestResult<GuestVolume> {
         match self.cluster.state().disks.get(id) {
             Some(record) => Ok(GuestVolume { id: id.clone(), record: record.clone() }),

@@ -1,7 +1,8 @@
 //! Starts, stops and probes a guest.
 
 use crate::{
-    Attempt, GuestError, GuestResult, LibvirtRequest, POLL_INTERVAL, RETRY_INTERVAL, SETTLE_TIMEOUT, StartKind, Work,
+    AttemptOutcome, GuestError, GuestResult, LibvirtRequest, POLL_INTERVAL, RETRY_INTERVAL, SETTLE_TIMEOUT, StartKind,
+    Work,
 };
 use hafen_model::spec::guest::{DiskLocation, Guest};
 use hafen_model::{ActionKind, AgentRequest, DiskId};
@@ -42,7 +43,8 @@ impl Work<'_> {
         Ok(GuestProbeResult::Stopped)
     }
 
-    /// Whether the local process was never resumed. Its memory may no longer match the disks.
+    /// Whether the guest's process is left over from a failed start or migration, and was never resumed. Its memory may
+    /// no longer match the disks.
     fn is_leftover(&self, guest: &Guest) -> GuestResult<bool> {
         Ok(self.host.is_marked_unresumed()? && !self.is_known_to_run(guest))
     }
@@ -53,7 +55,8 @@ impl Work<'_> {
     }
 
     pub(super) fn start(&self, guest: &Guest, timeout: Duration) -> GuestResult {
-        // An earlier daemon may have started the guest already. A paused process may belong to an earlier claim.
+        // An earlier run of the daemon may have started the guest already, and then nothing is to be done. A process
+        // that was never resumed may belong to an earlier claim, so it is killed.
         if self.host.has_process(guest)? {
             if !self.is_leftover(guest)? {
                 return self.host.set_unresumed_mark(false);
@@ -80,24 +83,25 @@ impl Work<'_> {
         self.host.set_unresumed_mark(false)
     }
 
-    fn try_resume(&self, guest: &Guest) -> GuestResult<Attempt> {
+    fn try_resume(&self, guest: &Guest) -> GuestResult<AttemptOutcome> {
         if !self.host.has_process(guest)? {
             return Err(GuestError::ProcessGone);
         }
-        // libvirt refuses to resume a guest that an earlier request has resumed.
+        // libvirt refuses to resume a guest that already runs. So the error counts only if the guest is not known to
+        // run.
         if let Err(error) = self.host.libvirt(guest, LibvirtRequest::Resume)
             && !self.is_known_to_run(guest)
         {
-            return Ok(Attempt::Retry(error));
+            return Ok(AttemptOutcome::Retry(error));
         }
-        Ok(Attempt::Done(()))
+        Ok(AttemptOutcome::Done(()))
     }
 
     pub(super) fn stop(&self, guest: &Guest, timeout: Duration) -> GuestResult {
         if self.host.has_process(guest)? {
             // Leave time to kill the process, but give the guest at least half of the time-out.
-            let available = timeout.saturating_sub(SETTLE_TIMEOUT).max(timeout / 2);
-            self.shut_down(guest, guest.shutdown_timeout.min(available))?;
+            let time_for_shutdown = timeout.saturating_sub(SETTLE_TIMEOUT).max(timeout / 2);
+            self.shut_down(guest, guest.shutdown_timeout.min(time_for_shutdown))?;
             self.kill_and_wait(guest)?;
         }
         self.demote_pairs()?;
@@ -116,7 +120,7 @@ impl Work<'_> {
                         self.host.libvirt(guest, LibvirtRequest::Shutdown).ok();
                     }
                     Err(_) if self.host.is_marked_unresumed()? => break,
-                    // libvirt may answer next time.
+                    // libvirt did not answer. Try again when the next button press is due.
                     Err(_) => {}
                 }
                 next_button_press = self.host.now() + POWER_BUTTON_INTERVAL;
@@ -126,7 +130,7 @@ impl Work<'_> {
         Ok(())
     }
 
-    /// Whether the guest runs on another node too, or soon may.
+    /// Whether the guest must be killed without a clean shutdown, because it also runs on another node or soon may.
     fn must_stop_at_once(&self) -> bool {
         let state = self.cluster.state();
         self.cluster.is_isolated()
@@ -146,9 +150,9 @@ impl Work<'_> {
     pub(super) fn wait_for_exit(&self, guest: &Guest, timeout_error: GuestError) -> GuestResult {
         self.retry(SETTLE_TIMEOUT, POLL_INTERVAL, || {
             if self.host.has_process(guest)? {
-                return Ok(Attempt::Retry(timeout_error.clone()));
+                return Ok(AttemptOutcome::Retry(timeout_error.clone()));
             }
-            Ok(Attempt::Done(()))
+            Ok(AttemptOutcome::Done(()))
         })
     }
 }

@@ -1,8 +1,10 @@
-//! Live migration: what the source does, and how the target prepares. `lifecycle` resumes the guest on the target.
+//! Live migration: what the source host does, and how the destination host prepares. `lifecycle` resumes the guest on
+//! the destination.
 
 use crate::{
-    Attempt, DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult, LibvirtRequest,
-    MigrationError, MigrationProgress, POLL_INTERVAL, PeerRefusal, SETTLE_TIMEOUT, StartKind, VolumeStage, Work,
+    AttemptOutcome, DiskError, DrbdRequest, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult,
+    LibvirtRequest, MigrationError, MigrationProgress, POLL_INTERVAL, PeerRefusal, SETTLE_TIMEOUT, StartKind,
+    VolumeStage, Work,
 };
 use hafen_model::planted::{Planted, planted};
 use hafen_model::spec::guest::{DiskLocation, Guest};
@@ -10,23 +12,23 @@ use hafen_model::{DiskId, InstanceId, LogIndex, NodeId};
 use hafen_state::Phase;
 use std::time::Duration;
 
-/// A migration that the log allows.
+/// A live migration that the cluster state currently allows.
 #[derive(PartialEq, Eq)]
 struct ActiveMigration {
     target: NodeId,
-    /// The log entry that began it.
+    /// The index of the log entry that began the migration.
     id: LogIndex,
 }
 
-/// What a wait for `virsh migrate` does when the log no longer allows the migration.
+/// Whether to keep waiting for `virsh migrate` if the cluster cancels the migration in the meantime.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum OnCancel {
+enum CancelPolicy {
     Fail,
     KeepWaiting,
 }
 
 impl Work<'_> {
-    /// None: the guest must not be sent to another host now.
+    /// The guest's current migration. None if the cluster state does not allow sending the guest to another host now.
     fn active_migration(&self) -> Option<ActiveMigration> {
         let state = self.cluster.state();
         let instance = InstanceId::plain(self.name.clone());
@@ -37,10 +39,11 @@ impl Work<'_> {
         Some(ActiveMigration { target: target.node.clone(), id: state.claims[target].granted_at })
     }
 
-    /// Sends the guest to the target, and succeeds when nothing of it is left on this host.
+    /// Migrates the guest to the destination host. Succeeds when the guest's process has exited here and its DRBD disks
+    /// are demoted.
     pub(super) fn migrate_to(&self, guest: &Guest, timeout: Duration) -> GuestResult {
         let migration = self.active_migration().ok_or(MigrationError::Cancelled)?;
-        // An earlier daemon may have begun it.
+        // This migration may have been started before the daemon restarted. Then only wait for it.
         let has_begun = self.host.last_migration()?.is_some_and(|(id, _)| id == migration.id);
         if !has_begun {
             self.begin_migration(guest, &migration)?;
@@ -71,33 +74,34 @@ impl Work<'_> {
 
     /// Like [`Self::await_migration`], but aborts the migration if the wait fails.
     fn await_or_abort_migration(&self, guest: &Guest, timeout: Duration) -> GuestResult<GuestResult> {
-        let error = match self.await_migration(timeout, OnCancel::Fail) {
+        let error = match self.await_migration(timeout, CancelPolicy::Fail) {
             Ok(virsh_result) => return Ok(virsh_result),
             Err(error) => error,
         };
         self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
         // If the abort came too late, the migration has succeeded.
-        match self.await_migration(SETTLE_TIMEOUT, OnCancel::KeepWaiting) {
+        match self.await_migration(SETTLE_TIMEOUT, CancelPolicy::KeepWaiting) {
             Ok(Ok(())) => Ok(Ok(())),
             Ok(Err(_)) | Err(_) => Err(error),
         }
     }
 
-    /// Waits for the result of `virsh migrate`. The outer error says why the wait ended without one.
-    fn await_migration(&self, timeout: Duration, on_cancel: OnCancel) -> GuestResult<GuestResult> {
+    /// Waits for `virsh migrate` to exit. The inner result is that of `virsh`. The outer error says why the wait ended
+    /// before `virsh` did.
+    fn await_migration(&self, timeout: Duration, cancel_policy: CancelPolicy) -> GuestResult<GuestResult> {
         self.retry(timeout, POLL_INTERVAL, || {
             let (_, progress) = self.host.last_migration()?.ok_or(MigrationError::OutcomeUnknown)?;
             if let MigrationProgress::Ended(virsh_result) = progress {
-                return Ok(Attempt::Done(virsh_result));
+                return Ok(AttemptOutcome::Done(virsh_result));
             }
-            if on_cancel == OnCancel::Fail && self.active_migration().is_none() {
+            if cancel_policy == CancelPolicy::Fail && self.active_migration().is_none() {
                 return Err(MigrationError::TargetLost.into());
             }
-            Ok(Attempt::Retry(MigrationError::TimedOut.into()))
+            Ok(AttemptOutcome::Retry(MigrationError::TimedOut.into()))
         })
     }
 
-    /// Answers a request of another node.
+    /// Handles another node's request about this guest.
     pub fn answer(&self, request: &GuestPeerRequest) -> GuestPeerResponse {
         let result = match request {
             GuestPeerRequest::Prepare(migration_id) => self.prepare_incoming(*migration_id),
@@ -146,9 +150,9 @@ impl Work<'_> {
     fn wait_until_applied(&self, index: LogIndex) -> GuestResult {
         self.retry(SETTLE_TIMEOUT, POLL_INTERVAL, || {
             if self.cluster.state().index < index {
-                return Ok(Attempt::Retry(MigrationError::TargetBehindLog.into()));
+                return Ok(AttemptOutcome::Retry(MigrationError::TargetBehindLog.into()));
             }
-            Ok(Attempt::Done(()))
+            Ok(AttemptOutcome::Done(()))
         })
     }
 
@@ -157,7 +161,7 @@ impl Work<'_> {
         match location {
             DiskLocation::Folder(_) => self.check_share_token(id, migration_id),
             DiskLocation::Rbd(_) => match self.host.find_volume(&self.volume(id)?)? {
-                Some(existing) if existing.stage == Some(VolumeStage::Ready) => Ok(()),
+                Some(existing_volume) if existing_volume.stage == Some(VolumeStage::Ready) => Ok(()),
                 Some(_) | None => Err(MigrationError::DiskMissing(id.clone()).into()),
             },
             DiskLocation::Volume { .. } => match self.host.drbd_status(&self.volume(id)?)? {

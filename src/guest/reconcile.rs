@@ -1,18 +1,20 @@
-//! Compares a guest and its disks with the log between actions, and repairs the differences.
+//! Runs between actions: compares a guest and its disks on this host with the cluster state, and repairs the
+//! differences.
 
 use crate::{DrbdDiskState, DrbdStatus, GuestResult, GuestVolume, LibvirtRequest, MigrationProgress, Work};
 use hafen_model::spec::guest::Guest;
 use hafen_state::{Claim, DiskReplicaState, DiskReport, State};
 use std::time::Duration;
 
-/// The delay until the next reconciliation while a difference remains.
-const FAST_RECHECK: Duration = Duration::from_secs(1);
-/// The delay while something can change without a log entry: DRBD's status, or a process that libvirt starts late.
-const SLOW_RECHECK: Duration = Duration::from_secs(5);
+/// The delay until the next reconciliation while the guest or a disk still differs from the cluster state.
+const FAST_RECHECK_DELAY: Duration = Duration::from_secs(1);
+/// The delay until the next reconciliation if something can change without a log entry. Examples are DRBD's status, and
+/// a process that libvirt starts late.
+const SLOW_RECHECK_DELAY: Duration = Duration::from_secs(5);
 
 impl Work<'_> {
-    /// Reconciles the guest and its disks, and returns the delay until the next run. None: only a change in the log
-    /// needs another run.
+    /// Reconciles the guest and its disks, and returns the delay until the next run. Returns None if no run is needed
+    /// until the cluster state changes.
     pub fn reconcile(&self) -> Option<Duration> {
         let state = self.cluster.state();
         if state.is_unmanaged_on(self.name, self.node) {
@@ -20,7 +22,7 @@ impl Work<'_> {
         }
         let mut delays = Vec::new();
         if let Some(guest) = state.effective_guest(self.name) {
-            delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECHECK)));
+            delays.push(self.reconcile_guest(&state, guest).unwrap_or(Some(FAST_RECHECK_DELAY)));
         }
         for (id, record) in state.disks_of(self.name) {
             delays.push(self.reconcile_disk(&state, &GuestVolume { id: id.clone(), record: record.clone() }));
@@ -37,24 +39,26 @@ impl Work<'_> {
             if self.host.has_process(guest)? && self.host.is_paused(guest)? {
                 self.kill_and_wait(guest)?;
             }
-            return Ok(Some(SLOW_RECHECK));
+            return Ok(Some(SLOW_RECHECK_DELAY));
         };
         if !claim.is_running() {
             return Ok(None);
         }
         // The log says that the guest runs here, so any migration that the host remembers has failed.
         if let Some((_, progress)) = self.host.last_migration()? {
-            // A transfer can outlive its `virsh`. If no transfer runs, this request fails.
+            // Abort the transfer, which can outlive its `virsh` process. Ignore the error that libvirt returns if no
+            // transfer runs.
             self.host.libvirt(guest, LibvirtRequest::AbortMove).ok();
             if matches!(progress, MigrationProgress::Running) {
-                return Ok(Some(FAST_RECHECK));
+                return Ok(Some(FAST_RECHECK_DELAY));
             }
             if self.host.is_paused(guest)? {
                 self.host.libvirt(guest, LibvirtRequest::Resume)?;
             }
             self.host.forget_migration()?;
         }
-        // An operator has migrated the guest here by hand, after an incoming migration had failed.
+        // The guest runs although it is marked as never resumed. This happens if an incoming migration failed, and an
+        // operator then migrated the guest here by hand.
         if self.host.is_marked_unresumed()? && !self.host.is_paused(guest)? {
             self.host.set_unresumed_mark(false)?;
         }
@@ -84,26 +88,30 @@ impl Work<'_> {
         let replica_state = drbd_status.map_or(DiskReplicaState::Down, |status| replica_state(status.disk_state));
         let error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
         let boot = state.nodes.get(self.node).map(|node| &node.incarnation.boot);
-        let has_changed = match record.copies.get(self.node).filter(|reported| Some(&reported.boot) == boot) {
-            // An orphaned disk keeps its last state, so that the planner can use it when its manifest returns.
-            Some(reported) => reported.error != error || (is_needed && reported.state != replica_state),
-            None => result.is_err() || (has_replica && is_needed),
-        };
+        let has_changed =
+            match record.copies.get(self.node).filter(|reported_replica| Some(&reported_replica.boot) == boot) {
+                // A disk that no manifest names any more keeps its last reported state. The planner needs that state if
+                // the disk is added back.
+                Some(reported_replica) => {
+                    reported_replica.error != error || (is_needed && reported_replica.state != replica_state)
+                }
+                None => result.is_err() || (has_replica && is_needed),
+            };
         if has_changed && self.report_disk(id, DiskReport::Copy { state: replica_state, error }).is_err() {
-            return Some(FAST_RECHECK);
+            return Some(FAST_RECHECK_DELAY);
         }
 
         match drbd_status {
             Some(status) if status.is_in_sync() && !status.allows_two_primaries && record.behind.is_empty() => {
-                Some(SLOW_RECHECK)
+                Some(SLOW_RECHECK_DELAY)
             }
-            Some(_) => Some(FAST_RECHECK),
-            None if result.is_err() => Some(SLOW_RECHECK),
+            Some(_) => Some(FAST_RECHECK_DELAY),
+            None if result.is_err() => Some(SLOW_RECHECK_DELAY),
             None => None,
         }
     }
 
-    /// Reconciles the role, options and size of a replica that is up.
+    /// Reconciles the DRBD role, options and size of a disk whose DRBD resource is up on this node.
     fn reconcile_replica(&self, state: &State, volume: &GuestVolume, status: DrbdStatus) -> GuestResult {
         if state.claim_on(self.name, self.node).is_none() && status.is_primary {
             return self.demote(volume);
@@ -111,7 +119,8 @@ impl Work<'_> {
         if state.is_migrating(self.name) {
             return Ok(());
         }
-        // Both steps run even if the first fails, because either may be what the other waits for.
+        // Report the sync state even if forbidding two primaries fails, because each of the two steps may be waiting
+        // for the other.
         let forbid_result = if status.allows_two_primaries { self.forbid_two_primaries(volume) } else { Ok(()) };
         self.report_sync_state(volume, status)?;
         forbid_result?;
@@ -120,7 +129,8 @@ impl Work<'_> {
         let size = if !volume.record.created {
             volume.record.size
         } else if status.is_in_sync() && state.is_disk_in_use(&volume.id) {
-            // DRBD's metadata is at the end of the volume, and only the node that runs the guest can move it.
+            // Grow the volume only while the disk is in sync and in use. DRBD's metadata is at the end of the volume,
+            // and only the node that runs the guest can move it to the new end.
             pending_size
         } else {
             None
@@ -144,7 +154,7 @@ impl Work<'_> {
     }
 }
 
-/// The log's name for a state of DRBD.
+/// Converts DRBD's disk state to the state that is reported to the cluster.
 fn replica_state(disk_state: DrbdDiskState) -> DiskReplicaState {
     match disk_state {
         DrbdDiskState::UpToDate => DiskReplicaState::Current,

@@ -11,12 +11,13 @@ use hafen_model::Revision;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How many lines of one file a call looks up. An answer about one resource needs about a dozen.
+/// The most lines of one file that one `git blame` looks up. Explaining one resource needs about a dozen.
 const MAX_LINES: usize = 100;
 /// The shortest prefix of a revision that is looked up; the same as git's default.
 const MIN_PREFIX_DIGITS: usize = 7;
 
-/// Ignore the git settings of the machine and the user: with a `blame.ignoreRevsFile`, git would name other commits.
+/// Environment variables that make git ignore the settings of the machine and the user. With a `blame.ignoreRevsFile`
+/// setting, for example, git would blame other commits.
 pub(super) const NO_USER_CONFIG_ENV: [(&str, &str); 3] =
     [("GIT_CONFIG_GLOBAL", "/dev/null"), ("GIT_CONFIG_NOSYSTEM", "1"), ("GIT_LITERAL_PATHSPECS", "1")];
 
@@ -76,13 +77,15 @@ impl Repo {
 
     /// The commit whose id begins with these digits (at least seven). None if there is no such commit, or more than
     /// one.
-    pub fn find_by_prefix(&self, digits: &str) -> Result<Option<CommitInfo>, SourceError> {
-        if digits.len() < MIN_PREFIX_DIGITS || digits.len() > 40 || !digits.bytes().all(|byte| byte.is_ascii_hexdigit())
+    pub fn find_by_prefix(&self, id_prefix: &str) -> Result<Option<CommitInfo>, SourceError> {
+        if id_prefix.len() < MIN_PREFIX_DIGITS
+            || id_prefix.len() > 40
+            || !id_prefix.bytes().all(|byte| byte.is_ascii_hexdigit())
         {
             return Ok(None);
         }
         let git = self.open_libgit2()?;
-        match git.find_commit_by_prefix(digits) {
+        match git.find_commit_by_prefix(id_prefix) {
             Ok(commit) => self.commit_info(&Revision::new(commit.id().to_string())).map(Some),
             Err(error) if matches!(error.code(), git2::ErrorCode::NotFound | git2::ErrorCode::Ambiguous) => Ok(None),
             Err(error) => Err(self.git_error("looking up a commit", error)),
@@ -102,7 +105,8 @@ impl Repo {
     }
 }
 
-/// Parses `COMMIT ORIGINAL-LINE FINAL-LINE COUNT`. The other lines of the output contain further details of the commit.
+/// Parses a line `COMMIT ORIGINAL-LINE FINAL-LINE COUNT` of `git blame --incremental`. Returns the commit, the final
+/// line and the count, or None for any other line.
 fn parse_blame_entry(line: &str) -> Option<(Revision, u32, u32)> {
     let mut fields = line.split(' ');
     let commit =

@@ -24,18 +24,18 @@ pub(super) fn check_complete(
     };
     let start = parse_oid(revision)?;
     let odb = git.odb().map_err(|error| to_error(start, error))?;
-    let mut visited: BTreeSet<Oid> = known_tips.iter().copied().collect();
+    let mut visited_ids: BTreeSet<Oid> = known_tips.iter().copied().collect();
     let mut commits = vec![start];
     let mut trees = Vec::new();
     while let Some(id) = commits.pop() {
-        if !visited.insert(id) {
+        if !visited_ids.insert(id) {
             continue;
         }
         let commit = git.find_commit(id).map_err(|error| to_error(id, error))?;
         commits.extend(commit.parent_ids());
         trees.push(commit.tree_id());
         while let Some(id) = trees.pop() {
-            if !visited.insert(id) {
+            if !visited_ids.insert(id) {
                 continue;
             }
             let tree = git.find_tree(id).map_err(|error| to_error(id, error))?;
@@ -45,7 +45,7 @@ pub(super) fn check_complete(
                     // The commit of a submodule is in another repository.
                     Some(ObjectType::Commit) => {}
                     Some(ObjectType::Blob | ObjectType::Tag | ObjectType::Any) | None => {
-                        if visited.insert(entry.id()) && !odb.exists(entry.id()) {
+                        if visited_ids.insert(entry.id()) && !odb.exists(entry.id()) {
                             let missing = entry.id().to_string();
                             return Err(SourceError::Incomplete { revision: revision.clone(), missing });
                         }

@@ -8,23 +8,25 @@ use std::io::Write;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
-/// Points to the last edit. The next gc removes older edits that no other ref protects.
+/// The ref that points to the commit of the most recent edit. The next gc removes the commits of older edits, unless
+/// another ref protects them.
 const SCRATCH_REF: &str = "refs/hafen/edit";
 /// The timeout for making the commit, for which git writes a few small objects.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(20);
 static EDIT_LOCK: Mutex<()> = Mutex::new(());
 
-/// A commit that is to change one file.
+/// Describes a commit to be made, which creates or changes one file.
 pub struct FileEdit {
     pub parent: Revision,
     pub path: String,
-    /// If true, the parent must have nothing at this path. If false, it must have a file there.
+    /// Whether the edit creates the file. If true, the parent commit must have nothing at `path`. If false, it must
+    /// have a file there.
     pub is_new: bool,
     pub text: String,
-    /// Both are `NAME <MAIL>`, in one line.
+    /// The author of the commit. Like `committer`, it has the form `NAME <MAIL>`, in one line.
     pub author: String,
     pub committer: String,
-    /// Seconds since 1970.
+    /// The time of the commit, in seconds since 1970.
     pub time: u64,
     pub message: String,
 }
@@ -61,11 +63,12 @@ fn data_command(text: &str) -> String {
     format!("data {}\n{text}\n", text.len())
 }
 
-/// Refuses a path at which a new manifest would not be read, or would replace something.
+/// Checks that a new manifest can be created at `path`. Fails if hafen would not read a file of that name, or if the
+/// path is taken.
 fn check_path_is_free(tree: &git2::Tree<'_>, path: &str) -> Result<(), git2::Error> {
-    let is_plain =
+    let has_valid_names =
         path.split('/').all(|name| !name.is_empty() && !name.starts_with('.') && !name.contains(char::is_control));
-    if !is_plain || !hafen_model::git::files::is_manifest(path.as_bytes()) {
+    if !has_valid_names || !hafen_model::git::files::is_manifest(path.as_bytes()) {
         return Err(git2::Error::from_str(&format!("`{path}` is no name for a manifest")));
     }
     let is_below_file = std::path::Path::new(path)
@@ -86,10 +89,10 @@ impl Repo {
         let mode = edit.file_mode(&parent).map_err(|error| self.git_error(operation, error))?;
         let script = edit.fast_import_script(mode);
         let (reader, mut writer) = std::io::pipe().map_err(|error| SourceError::io(operation, self.path(), error))?;
-        // If the script is cut off, git misses its `done` and fails.
+        // A write error needs no handling: git fails if the script ends without `done`.
         std::thread::spawn(move || writer.write_all(script.as_bytes()));
         let _guard = EDIT_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        // A killed git may have left this lock.
+        // Remove the ref's lock file, which a killed git may have left.
         let _ = std::fs::remove_file(self.path().join(format!("{SCRATCH_REF}.lock")));
         let args = &["fast-import", "--quiet", "--force", "--done"];
         let call =
@@ -111,7 +114,7 @@ impl Repo {
             .map(drop)
     }
 
-    /// The commit as a mail for `git am`.
+    /// Formats a commit as a patch mail, which `git am` can apply.
     pub fn format_patch(&self, revision: &Revision) -> Result<String, SourceError> {
         let git = self.open_libgit2()?;
         let mail = git2::Email::from_commit(&self.find_commit(&git, revision)?, &mut git2::EmailCreateOptions::new());

@@ -11,7 +11,7 @@ use std::time::Duration;
 /// Why an operation on git failed.
 ///
 /// [`SourceError::is_refusal`] separates a problem of the content (unusable files, a bad name) from a failure of this
-/// machine (disk, missing program), so that "cannot read git" never counts as "git says no".
+/// machine (disk, missing program), so that a local failure never causes a commit to be rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum SourceError {
     #[error("no space left on device while {doing} (`{}`)", path.display())]
@@ -53,7 +53,7 @@ pub enum SourceError {
     NoSuchDirectory { revision: Revision, directory: String },
     #[error("revision {revision} holds more than {limit} {what}")]
     TooMany { revision: Revision, what: &'static str, limit: usize },
-    #[error("revision {revision} cannot be used: {}", list(problems))]
+    #[error("revision {revision} cannot be used: {}", join_problems(problems))]
     Unusable { revision: Revision, problems: Vec<FileProblem> },
     #[error("`{}` is in no git repository", path.display())]
     NoRepository { path: PathBuf },
@@ -91,7 +91,8 @@ impl SourceError {
             | Self::BadBranch { .. }
             | Self::BadSigners { .. }
             | Self::PasswordInUrl => true,
-            // Another attempt can help: another peer may send a missing or damaged object complete.
+            // A retry can help with these errors. For example, another peer may send an intact copy of a missing or
+            // damaged object.
             Self::DiskFull { .. }
             | Self::Io { .. }
             | Self::Git { .. }
@@ -138,7 +139,8 @@ pub(super) fn is_disk_full_message(text: &str) -> bool {
 /// A path in a tree that makes the revision unusable.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FileProblem {
-    /// From the root of the repository, with `/` between names. Characters that a terminal cannot show are replaced.
+    /// The path from the root of the repository, with `/` between names. Characters that a terminal cannot show are
+    /// replaced.
     pub path: String,
     pub kind: FileProblemKind,
 }
@@ -154,7 +156,7 @@ pub enum FileProblemKind {
 }
 
 impl FileProblem {
-    /// What the user can do about it.
+    /// Advice for the user on how to fix the problem.
     pub fn help(&self) -> &'static str {
         match self.kind {
             FileProblemKind::Submodule => "commit the manifests themselves, for example with `git subtree add`",
@@ -199,6 +201,6 @@ impl fmt::Display for FileProblem {
     }
 }
 
-fn list(problems: &[FileProblem]) -> String {
+fn join_problems(problems: &[FileProblem]) -> String {
     problems.iter().map(FileProblem::to_string).collect::<Vec<_>>().join("; ")
 }

@@ -18,14 +18,15 @@ impl Repo {
     /// Fetches `branch` of `url` and returns its tip. All objects of the tip are then in this repository, complete and
     /// checked.
     ///
-    /// If the branch went back, this returns the older tip; the caller decides whether the cluster follows it. `main`
-    /// does not move. Only one fetch runs at a time, and the timeout counts from its start. After a timeout, git and
-    /// its child processes are killed.
+    /// If the branch was reset to an older commit, this returns the older tip; the caller decides whether the cluster
+    /// follows it. `main` does not move. Only one fetch runs at a time, and the timeout counts from its start. After a
+    /// timeout, git and its child processes are killed.
     pub fn fetch(&self, url: &str, branch: &str, timeout: Duration) -> Result<Revision, SourceError> {
         self.fetch_with_ssh_command(url, branch, timeout, self.ssh_command(timeout))
     }
 
-    /// The `GIT_SSH_COMMAND` for git. None: the operator has configured a command.
+    /// The value that hafen gives to `GIT_SSH_COMMAND`. None if the operator has configured an ssh command, which must
+    /// not be overridden.
     pub(super) fn ssh_command(&self, timeout: Duration) -> Option<&'static str> {
         let git_dir = self.path();
         let args = &["config", "--get", "core.sshCommand"];
@@ -68,7 +69,8 @@ impl Repo {
         let git_dir = self.path();
         let call = GitCall { name: "fetch", operation: "fetching", git_dir, args: &args, env: &env, timeout };
         let _guard = PACK_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
-        // A killed git may have left this lock. No other process writes this ref.
+        // Remove the ref's lock file, which a killed git may have left. This is safe, because no other process writes
+        // this ref.
         let _ = fs::remove_file(git_dir.join(format!("{upstream_ref}.lock")));
         if let Err(error) = process::run(&call) {
             self.remove_temp_packs();

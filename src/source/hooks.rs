@@ -7,7 +7,8 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// `pre-receive` validates and prints the plan, `proc-receive` proposes.
+/// The git hooks that hafen installs. `pre-receive` validates a push and prints its plan. `proc-receive` proposes the
+/// pushed commit as the cluster's new target.
 pub(super) const HOOKS: [&str; 2] = ["pre-receive", "proc-receive"];
 
 /// Writes the hooks whose content or mode is wrong, each one atomically.
@@ -19,7 +20,7 @@ pub(super) fn install_hooks(git_dir: &Path, binary: &Path, socket: &Path) -> Res
         let path = directory.join(name);
         let expected_script = hook_script(name, binary, socket);
         let is_executable = fs::metadata(&path).is_ok_and(|meta| meta.permissions().mode() & 0o111 == 0o111);
-        if is_executable && fs::read(&path).is_ok_and(|existing| existing == expected_script) {
+        if is_executable && fs::read(&path).is_ok_and(|existing_script| existing_script == expected_script) {
             continue;
         }
         replace_file(&path, &expected_script, 0o755)?;

@@ -8,8 +8,7 @@
 //!
 //! Invariants:
 //! - Only the daemon moves `refs/heads/main`, through [`Repo::set_main`]; the ref is a cache of the log.
-//! - A revision that [`Repo::protect_from_gc`] or [`Repo::install_pack`] has kept is complete, durable, and survives
-//!   `git gc`.
+//! - After [`Repo::protect_from_gc`] or [`Repo::install_pack`], a revision is complete, durable, and survives `git gc`.
 //! - A failed installation leaves nothing behind. No manifest, url or pack can make this module panic.
 //!
 //! Deliberately absent: decisions about a push (the daemon makes them between [`receive::read_request`] and

@@ -12,10 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The largest pack that is sent whole: the objects of one push. What a node lacks after an absence comes in parts
-/// ([`Repo::pack_part`](super::Repo::pack_part)).
+/// The size limit of a git pack that is sent in one piece, with the objects of one push. A node that catches up after
+/// an absence gets its pack in parts ([`Repo::pack_part`](super::Repo::pack_part)).
 pub const MAX_PACK_BYTES: u64 = 256 * 1024 * 1024;
-/// The timeout for each [`MAX_PACK_BYTES`]. Indexing them takes about ten seconds on a slow machine.
+/// The timeout of `git index-pack`, per [`MAX_PACK_BYTES`] of pack size. A slow machine indexes that much in about ten
+/// seconds.
 const INDEX_TIMEOUT: Duration = Duration::from_secs(120);
 /// The smallest valid pack: `PACK`, version, number of objects, and the SHA-1 at the end.
 pub(super) const MIN_PACK_BYTES: usize = 12 + 20;
@@ -68,10 +69,10 @@ impl Repo {
         if bytes.len() as u64 > MAX_PACK_BYTES {
             return Err(SourceError::TooLarge { what: "the pack", limit: MAX_PACK_BYTES });
         }
-        let incoming = IncomingPackDir::new(self)?;
-        let pack_path = incoming.directory.join("arrived");
+        let incoming_pack_dir = IncomingPackDir::new(self)?;
+        let pack_path = incoming_pack_dir.directory.join("arrived");
         fs::write(&pack_path, bytes).map_err(|error| SourceError::io("writing a pack", &pack_path, error))?;
-        self.install_from(&incoming, &pack_path, expected_tip)
+        self.install_from(&incoming_pack_dir, &pack_path, expected_tip)
     }
 
     /// Like [`Repo::install_pack`], for a pack in a file on the same file system. The file is moved away.
@@ -82,16 +83,16 @@ impl Repo {
 
     fn install_from(
         &self,
-        incoming: &IncomingPackDir,
+        incoming_pack_dir: &IncomingPackDir,
         pack: &Path,
         expected_tip: &Revision,
     ) -> Result<(), SourceError> {
-        let name = incoming.index_pack(self, pack)?;
-        let with_incoming = self.with_quarantine(&incoming.objects);
-        let git = with_incoming.open_libgit2()?;
-        connectivity::check_complete(&git, expected_tip, &with_incoming.known_tips(&git)?, self.path())?;
+        let name = incoming_pack_dir.index_pack(self, pack)?;
+        let repo_with_incoming = self.with_quarantine(&incoming_pack_dir.objects);
+        let git = repo_with_incoming.open_libgit2()?;
+        connectivity::check_complete(&git, expected_tip, &repo_with_incoming.known_tips(&git)?, self.path())?;
         drop(git);
-        incoming.move_into_repo(self, &name)?;
+        incoming_pack_dir.move_into_repo(self, &name)?;
         self.protect_from_gc(expected_tip)
     }
 }
@@ -127,10 +128,10 @@ impl IncomingPackDir {
         let name = format!("{}-{}", std::process::id(), NEXT_ID.fetch_add(1, Ordering::Relaxed));
         let directory = repo.incoming_dir().join(name);
         let objects = directory.join("objects");
-        let incoming = Self { packs: objects.join("pack"), objects, directory };
-        fs::create_dir_all(&incoming.packs)
-            .map_err(|error| SourceError::io("making room for a pack", &incoming.packs, error))?;
-        Ok(incoming)
+        let incoming_pack_dir = Self { packs: objects.join("pack"), objects, directory };
+        fs::create_dir_all(&incoming_pack_dir.packs)
+            .map_err(|error| SourceError::io("making room for a pack", &incoming_pack_dir.packs, error))?;
+        Ok(incoming_pack_dir)
     }
 
     /// Moves the pack here durably, lets git check and index it, and returns its name.
@@ -144,10 +145,10 @@ impl IncomingPackDir {
         let timeout_factor = file.metadata().map_err(to_error)?.len() / MAX_PACK_BYTES + 1;
         let pack_text = pack.to_string_lossy();
         let index_text = index.to_string_lossy();
-        // Git checks large files in pieces, and does not load them.
-        let threshold = ["-c", "core.bigFileThreshold=4m"];
+        // With this setting, git streams files above 4 MiB instead of loading them into memory.
+        let big_file_setting = ["-c", "core.bigFileThreshold=4m"];
         let options = ["index-pack", "--fsck-objects", "--no-rev-index", "-o", &index_text, &pack_text];
-        let args = [&threshold[..], &options[..]].concat();
+        let args = [&big_file_setting[..], &options[..]].concat();
         let call = GitCall {
             name: "index-pack",
             operation: "indexing a pack",

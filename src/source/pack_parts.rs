@@ -21,22 +21,25 @@ use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, SystemTime};
 
-/// The longest answer without its header. A slow link carries it within the time-out of one request.
+/// The most bytes of a pack that one response carries, not counting the header. A slow link transfers this much within
+/// the time-out of one request.
 pub const PART_BYTES: u64 = 8 << 20;
-/// Git copies packed objects at the speed of the disk, so this is enough for many gigabytes.
+/// The timeout of `git pack-objects`. Git copies packed objects at the speed of the disk, so this is enough for many
+/// gigabytes.
 const PACKING_TIMEOUT: Duration = Duration::from_secs(1800);
-/// A pack that nobody has asked for in this time is removed. A node asks again after some seconds.
+/// How long the sender keeps a pack file after the last request for it. A node that is still downloading asks again
+/// within seconds.
 const UNUSED_PACK_TTL: Duration = Duration::from_secs(600);
-/// The first bytes of a part. A whole pack begins with `PACK`.
+/// The magic bytes that begin a response with one part of a pack. A response with a whole pack begins with `PACK`.
 const PART_MAGIC: &[u8] = b"PART";
 
-/// Held while an answer is made, so that nodes that ask for the same pack share it.
+/// Held while a request for a pack is answered. So if several nodes ask for the same pack, it is built only once.
 static PACK_REQUEST_LOCK: Mutex<()> = Mutex::new(());
 
-/// How much of which pack a node has already.
+/// Which pack a node is downloading in parts, and how many bytes of it have arrived.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PackProgress {
-    /// The checksum of the pack in hex. Empty: no part has arrived.
+    /// The checksum of the pack in hex. Empty if no part has arrived yet.
     pub pack: String,
     pub bytes: u64,
 }
@@ -44,16 +47,16 @@ pub struct PackProgress {
 /// One part of a pack.
 #[derive(Debug, PartialEq, Eq)]
 struct PackPart<'a> {
-    /// The checksum at the end of the pack. It tells packs apart.
+    /// The checksum at the end of the whole pack, which identifies the pack.
     pack: git2::Oid,
     /// The length of the whole pack.
-    total: u64,
+    total_bytes: u64,
     offset: u64,
     data: &'a [u8],
 }
 
 impl<'a> PackPart<'a> {
-    /// None: the answer is a whole pack, or empty.
+    /// Parses a response that holds one part of a pack. Returns None if the response is a whole pack, or empty.
     fn parse(response: &'a [u8]) -> Result<Option<Self>, SourceError> {
         if !response.starts_with(PART_MAGIC) {
             return Ok(None);
@@ -64,29 +67,30 @@ impl<'a> PackPart<'a> {
         }
     }
 
-    /// None: the header is damaged.
+    /// Parses the header of a part, and takes the remaining bytes as its data. Returns None if the header is invalid.
     fn parse_with_header(response: &'a [u8]) -> Option<Self> {
         let (pack, rest) = response.strip_prefix(PART_MAGIC)?.split_first_chunk::<20>()?;
-        let (total, rest) = rest.split_first_chunk::<8>()?;
+        let (total_bytes, rest) = rest.split_first_chunk::<8>()?;
         let (offset, data) = rest.split_first_chunk::<8>()?;
-        let total = u64::from_be_bytes(*total);
+        let total_bytes = u64::from_be_bytes(*total_bytes);
         let offset = u64::from_be_bytes(*offset);
         let end = offset.checked_add(data.len() as u64)?;
         // An empty part before the end would make the receiver ask for the same part for ever.
-        if end > total || total < MIN_PACK_BYTES as u64 || (data.is_empty() && end < total) {
+        if end > total_bytes || total_bytes < MIN_PACK_BYTES as u64 || (data.is_empty() && end < total_bytes) {
             return None;
         }
-        Some(Self { pack: git2::Oid::from_bytes(pack).ok()?, total, offset, data })
+        Some(Self { pack: git2::Oid::from_bytes(pack).ok()?, total_bytes, offset, data })
     }
 
     fn header(&self) -> Vec<u8> {
-        [PART_MAGIC, self.pack.as_bytes(), &self.total.to_be_bytes(), &self.offset.to_be_bytes()].concat()
+        [PART_MAGIC, self.pack.as_bytes(), &self.total_bytes.to_be_bytes(), &self.offset.to_be_bytes()].concat()
     }
 }
 
 impl Repo {
-    /// Answers a node that lacks `want` and has `have`: with the whole pack if it has at most `limit` bytes, otherwise
-    /// with its next part. Empty if there is nothing to send. Fails if `want` is not in this repository.
+    /// Builds the response for a node that needs the revision `want` and already has the revisions `have`. The response
+    /// is the whole pack if that has at most `limit` bytes, otherwise the part that follows `progress`. It is empty if
+    /// there is nothing to send. Fails if `want` is not in this repository.
     pub fn pack_part(
         &self,
         want: &Revision,
@@ -98,20 +102,20 @@ impl Repo {
         let Some(path) = self.build_pack_file(want, have)? else { return Ok(Vec::new()) };
         let to_error = |error| SourceError::io("reading a pack", &path, error);
         let mut file = File::open(&path).map_err(to_error)?;
-        let total = file.metadata().map_err(to_error)?.len();
+        let total_bytes = file.metadata().map_err(to_error)?.len();
         let mut response = Vec::new();
         let mut offset = 0;
-        if total > limit {
+        if total_bytes > limit {
             let pack = checksum_of(&mut file, &path)?;
             if progress.pack == pack.to_string() {
-                offset = progress.bytes.min(total);
+                offset = progress.bytes.min(total_bytes);
             }
-            response = PackPart { pack, total, offset, data: &[] }.header();
+            response = PackPart { pack, total_bytes, offset, data: &[] }.header();
         }
         file.seek(SeekFrom::Start(offset)).map_err(to_error)?;
         file.take(limit).read_to_end(&mut response).map_err(to_error)?;
-        if offset.saturating_add(limit) >= total {
-            // If this answer is lost, git makes the same pack again.
+        if offset.saturating_add(limit) >= total_bytes {
+            // This is the last part, so remove the pack file. If the response is lost, git builds the same pack again.
             let _ = fs::remove_file(&path);
         } else {
             let _ = File::open(&path).and_then(|file| file.set_modified(SystemTime::now()));
@@ -119,7 +123,7 @@ impl Repo {
         Ok(response)
     }
 
-    /// How much of a pack that comes in parts has arrived.
+    /// How much this node has received of the pack that it is downloading in parts.
     pub fn pack_progress(&self) -> PackProgress {
         if let Ok(mut entries) = fs::read_dir(self.parts_dir())
             && let Some(Ok(entry)) = entries.next()
@@ -130,8 +134,8 @@ impl Repo {
         PackProgress::default()
     }
 
-    /// Stores an answer of [`Repo::pack_part`]. True: `expected_tip` is installed, as by [`Repo::install_pack`]. False:
-    /// the next part is needed.
+    /// Stores a response of [`Repo::pack_part`]. Returns true if the pack is complete and `expected_tip` is installed,
+    /// as by [`Repo::install_pack`]. Returns false if the next part is needed.
     pub fn receive_part(&self, response: &[u8], expected_tip: &Revision) -> Result<bool, SourceError> {
         let directory = self.parts_dir();
         let Some(part) = PackPart::parse(response)? else {
@@ -153,7 +157,7 @@ impl Repo {
         }
         let mut file = File::options().append(true).create(true).open(&path).map_err(to_error)?;
         file.write_all(part.data).map_err(to_error)?;
-        if part.offset + (part.data.len() as u64) < part.total {
+        if part.offset + (part.data.len() as u64) < part.total_bytes {
             return Ok(false);
         }
         drop(file);
@@ -186,8 +190,8 @@ impl Repo {
         let revision_list =
             fs::write(&revision_list, revisions).and_then(|()| File::open(&revision_list)).map_err(to_error)?;
         let base_name = directory.join("new");
-        // Large files are copied in pieces, and the memory for finding similar ones is limited. The file is temporary,
-        // so it needs no fsync.
+        // These settings bound git's memory: it streams large files, and limits the window for delta compression. The
+        // pack file is temporary, so it needs no fsync.
         let args = [
             "-c",
             "core.bigFileThreshold=4m",
@@ -226,12 +230,13 @@ impl Repo {
         Ok(Some(path))
     }
 
-    /// The directory of packs that other nodes ask for.
+    /// The directory that holds the pack files that this node is sending to other nodes.
     pub(super) fn outgoing_dir(&self) -> PathBuf {
         self.path().join("hafen-outgoing")
     }
 
-    /// The directory of the one pack of which some parts are here. The name of the file is the pack's checksum.
+    /// The directory that holds the partly downloaded pack. It has at most one file, which is named after the pack's
+    /// checksum.
     fn parts_dir(&self) -> PathBuf {
         self.incoming_dir().join("parts")
     }
@@ -254,7 +259,7 @@ mod tests {
     #[test]
     fn a_part_reads_back_and_a_damaged_header_is_refused() {
         let pack = git2::Oid::from_str(&"5".repeat(40)).unwrap();
-        let part = PackPart { pack, total: 100, offset: 90, data: b"0123456789" };
+        let part = PackPart { pack, total_bytes: 100, offset: 90, data: b"0123456789" };
         let header = part.header();
         let response = [&header, part.data].concat();
         assert_eq!(PackPart::parse(&response).unwrap(), Some(part));
@@ -263,7 +268,7 @@ mod tests {
         for damaged in [&header[..], &response[..10], &[&response[..], b"x"].concat()] {
             assert!(matches!(PackPart::parse(damaged), Err(SourceError::Corrupt { .. })), "{damaged:?}");
         }
-        let endless = PackPart { pack, total: 100, offset: u64::MAX, data: b"" };
+        let endless = PackPart { pack, total_bytes: 100, offset: u64::MAX, data: b"" };
         assert!(PackPart::parse(&endless.header()).is_err());
     }
 }

@@ -20,14 +20,16 @@ use std::time::Duration;
 /// How much output is kept per stream. An error message of git has only a few lines.
 const MAX_OUTPUT_BYTES: usize = 64 * 1024;
 /// The time between SIGTERM, at which git removes its lock files, and SIGKILL.
-const TERM_GRACE: Duration = Duration::from_millis(500);
-/// How long to wait for the end of a stream that a process outside the group keeps open.
-const STREAM_GRACE: Duration = Duration::from_millis(500);
+const SIGTERM_GRACE: Duration = Duration::from_millis(500);
+/// How long to wait for EOF on a program's output after it has exited. A process outside its group may keep the pipe
+/// open.
+const OUTPUT_EOF_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The `PATH` for programs if this process has none.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 
-/// The variables that `git rev-parse --local-env-vars` lists, and the two of the quarantine.
+/// The environment variables that git must not inherit, because they would point it to another repository. They are
+/// those that `git rev-parse --local-env-vars` lists, and a few more, such as `GIT_QUARANTINE_PATH`.
 const REMOVED_ENV_VARS: [&str; 18] = [
     "GIT_ALTERNATE_OBJECT_DIRECTORIES",
     "GIT_CONFIG",
@@ -56,7 +58,7 @@ pub(super) type GitStdout = Vec<u8>;
 pub(super) struct GitCall<'a> {
     /// The name of the subcommand, for messages.
     pub(super) name: &'static str,
-    /// What the call is for, as it follows "while" in a message.
+    /// The purpose of the call, for error messages. It must fit after "while", as "fetching" does.
     pub(super) operation: &'static str,
     pub(super) git_dir: &'a Path,
     /// All arguments after `git --git-dir DIR`, including the subcommand.
@@ -114,9 +116,9 @@ pub(super) struct ProgramOutput {
     pub(super) stderr: Vec<u8>,
 }
 
-/// Runs another program in its own process group and waits for its end. The program inherits no environment variable
-/// except `PATH`. `directory` is its working directory and its `HOME`. None: the program took longer than `timeout` and
-/// was killed.
+/// Runs a program other than git in its own process group, and waits for its exit. The program inherits no environment
+/// variable except `PATH`. `directory` is its working directory and its `HOME`. Returns None if the program took longer
+/// than `timeout` and was killed.
 pub(super) fn run_isolated(
     program: &'static str,
     args: &[&str],
@@ -144,7 +146,8 @@ pub(super) fn run_isolated(
     wait_with_output(child, directory, timeout)
 }
 
-/// Waits for a child whose stdout and stderr are pipes. None after a timeout.
+/// Waits for a child whose stdout and stderr are pipes, and returns its status and output. Returns None if it timed
+/// out.
 fn wait_with_output(
     mut child: Child,
     directory: &Path,
@@ -153,12 +156,13 @@ fn wait_with_output(
     let stdout = read_in_background(child.stdout.take());
     let stderr = read_in_background(child.stderr.take());
     let Some(status) = wait_and_kill_group(&mut child, directory, timeout)? else { return Ok(None) };
-    let stdout = stdout.recv_timeout(STREAM_GRACE).unwrap_or_default();
-    let stderr = stderr.recv_timeout(STREAM_GRACE).unwrap_or_default();
+    let stdout = stdout.recv_timeout(OUTPUT_EOF_TIMEOUT).unwrap_or_default();
+    let stderr = stderr.recv_timeout(OUTPUT_EOF_TIMEOUT).unwrap_or_default();
     Ok(Some(ProgramOutput { status, stdout, stderr }))
 }
 
-/// Waits for the leader of the process group, then kills the rest of the group. `None` after a timeout.
+/// Waits for the child to exit, and then kills the rest of its process group. Returns the child's status, or None if it
+/// timed out.
 fn wait_and_kill_group(
     child: &mut Child,
     directory: &Path,
@@ -170,19 +174,19 @@ fn wait_and_kill_group(
     let (exit_sender, exit_receiver) = mpsc::channel();
     // WNOWAIT keeps the process as a zombie. So its id, which is also the id of the group, cannot be reused before the
     // kill below.
-    let waiter = thread::Builder::new().name("git-wait".into()).spawn(move || {
+    let waiter_thread = thread::Builder::new().name("git-wait".into()).spawn(move || {
         while let Err(nix::errno::Errno::EINTR) = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT) {}
         let _ = exit_sender.send(());
     });
-    let exited_in_time = waiter.is_ok() && exit_receiver.recv_timeout(timeout).is_ok();
+    let exited_in_time = waiter_thread.is_ok() && exit_receiver.recv_timeout(timeout).is_ok();
     if !exited_in_time {
         let _ = killpg(pid, Signal::SIGTERM);
-        let _ = exit_receiver.recv_timeout(TERM_GRACE);
+        let _ = exit_receiver.recv_timeout(SIGTERM_GRACE);
     }
     // This fails with ESRCH if no process of the group is left, which is the normal case.
     let _ = killpg(pid, Signal::SIGKILL);
     let status = child.wait().map_err(to_error)?;
-    waiter.map_err(to_error)?;
+    waiter_thread.map_err(to_error)?;
     Ok(exited_in_time.then_some(status))
 }
 

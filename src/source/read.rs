@@ -31,9 +31,9 @@ type ManifestsAndSkipped = (Vec<(String, Vec<u8>)>, Vec<SkippedFile>);
 /// Limits for reading a tree into memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ReadLimits {
-    /// The number of manifest files.
+    /// The maximum number of manifest files.
     pub files: usize,
-    /// The number of entries in all visited directories, manifests or not.
+    /// The maximum number of entries in all visited directories, whether they are manifests or not.
     pub entries: usize,
     pub file_bytes: u64,
     pub total_bytes: u64,
@@ -50,7 +50,7 @@ impl Default for ReadLimits {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitInfo {
     pub revision: Revision,
-    /// `Name <address>`.
+    /// The commit's author, as `Name <address>`.
     pub author: String,
     /// The first line of the message, cut to 200 characters, without control characters.
     pub subject: String,
@@ -74,7 +74,8 @@ impl Repo {
         self.read_manifests(revision, subdir, limits).map(|(files, _)| files)
     }
 
-    /// Like [`Repo::read_files`], with the files that look like manifests and are not read.
+    /// Like [`Repo::read_files`], but also returns the skipped files: those that look like manifests but have a wrong
+    /// name.
     pub fn read_manifests(
         &self,
         revision: &Revision,
@@ -199,8 +200,7 @@ fn sanitize(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).chars().filter(|c| !c.is_control()).take(MAX_SUBJECT_CHARS).collect()
 }
 
-/// Whether a name cannot be shown. The replacement character means that this name, or a directory above it, is not
-/// UTF-8.
+/// Whether a character of a path cannot be shown. U+FFFD counts too: it means that a name in the path is not UTF-8.
 fn is_unprintable(character: char) -> bool {
     character.is_control() || character == char::REPLACEMENT_CHARACTER
 }
@@ -258,7 +258,7 @@ impl ManifestTreeReader<'_> {
                         self.skipped.push(SkippedFile { path, reason: FileSkipReason::WrongName });
                     }
                 }
-                // Git does not allow these in a tree.
+                // Git does not allow tags or objects of unknown type in a tree.
                 Some(ObjectType::Tag | ObjectType::Any) | None => {}
             }
         }
@@ -306,8 +306,8 @@ impl ManifestTreeReader<'_> {
         Ok(blob.content().iter().take(SNIFF_BYTES).copied().collect())
     }
 
-    /// Whether a symbolic link points to a directory: without an error, its manifests would be missing silently. A link
-    /// that leaves the tree counts too, because its target is unknown.
+    /// Whether a symbolic link points to a directory. Such a link is an error, because the manifests behind it would be
+    /// skipped silently. A link that leaves the tree counts too, because its target is unknown.
     fn leads_to_directory(&self, id: git2::Oid, prefix: &str) -> Result<bool, SourceError> {
         let blob = self.git.find_blob(id).map_err(|error| self.read_error(error))?;
         let Ok(target) = std::str::from_utf8(blob.content()) else { return Ok(true) };

@@ -1,4 +1,4 @@
-//! The bare repository of a node: how it is opened, its refs, and the revisions that are kept.
+//! The bare repository of a node: how it is opened, its refs, and the revisions that are protected from gc.
 //!
 //! `refs/heads/main` is the revision that the cluster runs (a cache of the log). `refs/hafen/kept/REVISION` protects a
 //! revision from gc. `refs/hafen/upstream/BRANCH` is the tip that was fetched last. The last two kinds are hidden from
@@ -20,7 +20,7 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 pub(super) const MAIN_REF: &str = "refs/heads/main";
-const KEPT_REF_PREFIX: &str = "refs/hafen/kept/";
+const PROTECTED_REF_PREFIX: &str = "refs/hafen/kept/";
 
 /// The largest push. Manifests are text, so a larger push contains something that was committed by mistake.
 const MAX_PUSH_BYTES: u64 = 64 * 1024 * 1024;
@@ -30,22 +30,23 @@ const MIN_GIT_VERSION: &str = "2.36";
 /// Timeout of `git version`, which answers in milliseconds on a healthy machine.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Locks of refs and settings are held for milliseconds. The owner of an older lock has died.
+/// The age at which a git lock file counts as stale. Git holds such locks for milliseconds, so the process that made an
+/// older one has died.
 const STALE_LOCK_AGE: Duration = Duration::from_secs(10);
 
-/// A settings file for libgit2 alone. libgit2 knows only the old name of this setting, and git prints a warning about
-/// that name.
+/// The name of a config file that only libgit2 reads. It sets `core.fsyncObjectFiles`, which libgit2 needs. In the
+/// normal config, that deprecated setting would make git print a warning.
 const LIBGIT2_CONFIG: &str = "hafen-libgit2.config";
 
-/// Held during work that leaves `tmp_*` files behind if it is killed. Only one such task runs at a time, so its remains
-/// can be removed safely.
+/// Held while git writes packs, as in a fetch or gc. A killed git leaves `tmp_*` files behind. With this lock held,
+/// they can be removed safely, because no other task is writing any.
 pub(super) static PACK_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// Held while a ref is written. If a ref is locked, libgit2 fails instead of waiting, and a push and the task that
-/// follows the target write the same refs at the same time.
+/// Held while a ref is written. A push and the task that follows the target may write the same ref at the same time,
+/// and libgit2 fails on a locked ref instead of waiting.
 static REF_WRITE_LOCK: Mutex<()> = Mutex::new(());
 
-/// `git gc` and `git receive-pack` also lock refs for some milliseconds, so retry this often.
+/// How many times hafen tries to write a locked ref. `git gc` and `git receive-pack` lock refs for some milliseconds.
 const MAX_REF_ATTEMPTS: u32 = 50;
 const REF_RETRY_PAUSE: Duration = Duration::from_millis(10);
 
@@ -74,7 +75,7 @@ impl Repo {
         repo.remove_leftovers();
         repo.configure()?;
         hooks::install_hooks(path, hafen_binary, socket)?;
-        repo.sync_skeleton()?;
+        repo.sync_base_layout()?;
         Ok(repo)
     }
 
@@ -104,7 +105,8 @@ impl Repo {
     /// The same repository with the objects in the directory `objects` added. With it, the daemon reads a push that is
     /// in quarantine.
     ///
-    /// Reading fails if the directory is not inside the repository, where git creates it: the path comes from a pusher.
+    /// The path comes from a pusher, so it is not trusted. Reading fails unless the directory is inside the repository,
+    /// where git creates it.
     pub fn with_quarantine(&self, objects: &Path) -> Self {
         Self { path: self.path.clone(), quarantine: Some(objects.to_owned()) }
     }
@@ -165,7 +167,7 @@ impl Repo {
     /// entries of new packs.
     pub fn protect_from_gc(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
-        let name = format!("{KEPT_REF_PREFIX}{revision}");
+        let name = format!("{PROTECTED_REF_PREFIX}{revision}");
         if self.resolve_ref(&name)?.is_none() {
             connectivity::check_complete(&git, revision, &self.known_tips(&git)?, &self.path)?;
         }
@@ -181,7 +183,7 @@ impl Repo {
         let git = self.open_libgit2()?;
         let mut revisions = Vec::new();
         for reference in git
-            .references_glob(&format!("{KEPT_REF_PREFIX}*"))
+            .references_glob(&format!("{PROTECTED_REF_PREFIX}*"))
             .map_err(|error| self.git_error("listing refs", error))?
         {
             let reference = reference.map_err(|error| self.git_error("listing refs", error))?;
@@ -196,7 +198,7 @@ impl Repo {
     pub fn unprotect(&self, revision: &Revision) -> Result<(), SourceError> {
         let git = self.open_libgit2()?;
         parse_oid(revision)?;
-        match git.find_reference(&format!("{KEPT_REF_PREFIX}{revision}")) {
+        match git.find_reference(&format!("{PROTECTED_REF_PREFIX}{revision}")) {
             Ok(mut reference) => reference.delete().map_err(|error| self.git_error("removing a ref", error)),
             Err(error) if error.code() == ErrorCode::NotFound => Ok(()),
             Err(error) => Err(self.git_error("removing a ref", error)),
@@ -215,7 +217,8 @@ impl Repo {
         Ok(())
     }
 
-    /// Makes the path absolute, because git runs in the directory of the repository.
+    /// Creates a `Repo` without opening it. The path is made absolute, because git runs with the repository as its
+    /// working directory.
     fn from_path(path: &Path) -> Result<Self, SourceError> {
         let path = std::path::absolute(path).map_err(|error| SourceError::io("finding the repository", path, error))?;
         Ok(Self { path, quarantine: None })
@@ -268,12 +271,12 @@ impl Repo {
         let _guard = REF_WRITE_LOCK.lock().unwrap_or_else(PoisonError::into_inner);
         let git = self.open_libgit2()?;
         let id = self.find_commit(&git, revision)?.id();
-        let mut tries = 1;
+        let mut attempt_count = 1;
         loop {
             match git.reference(name, id, true, "hafen") {
                 Ok(_) => return Ok(()),
-                Err(error) if error.code() == ErrorCode::Locked && tries < MAX_REF_ATTEMPTS => {
-                    tries += 1;
+                Err(error) if error.code() == ErrorCode::Locked && attempt_count < MAX_REF_ATTEMPTS => {
+                    attempt_count += 1;
                     std::thread::sleep(REF_RETRY_PAUSE);
                 }
                 Err(error) => return Err(self.git_error("writing a ref", error)),
@@ -281,7 +284,7 @@ impl Repo {
         }
     }
 
-    /// The commits that the refs point to. Everything that they need is known to be in the repository.
+    /// The commits that the refs point to. All objects that are reachable from them are known to be in the repository.
     pub(super) fn known_tips(&self, git: &Repository) -> Result<Vec<Oid>, SourceError> {
         let to_error = |error| self.git_error("listing refs", error);
         let mut tips = Vec::new();
@@ -312,7 +315,7 @@ impl Repo {
         self.path.join("hafen-incoming")
     }
 
-    /// The directory in which signatures are verified.
+    /// The directory for the temporary files that verifying signatures needs.
     pub(super) fn signatures_dir(&self) -> PathBuf {
         self.path.join("hafen-signatures")
     }
@@ -331,8 +334,8 @@ impl Repo {
             for entry in entries.into_iter().flatten().flatten() {
                 match entry.file_type() {
                     Ok(kind) if kind.is_dir() => directories.push(entry.path()),
-                    // Only the daemon writes refs, and no other daemon runs. So the owner of this lock was killed, even
-                    // if the lock is new.
+                    // Only the daemon writes refs, and no other daemon runs. So the process that made this lock file
+                    // was killed, even if the file is new.
                     Ok(_) if entry.path().extension().is_some_and(|extension| extension == "lock") => {
                         let _ = fs::remove_file(entry.path());
                     }
@@ -379,7 +382,7 @@ impl Repo {
 
     /// Makes the repository survive a power loss. Runs at every start, because an earlier creation may have been
     /// interrupted.
-    fn sync_skeleton(&self) -> Result<(), SourceError> {
+    fn sync_base_layout(&self) -> Result<(), SourceError> {
         self.sync_paths(&["config", "HEAD", "objects/pack", "objects", "refs/heads", "refs", ".", ".."])
     }
 
@@ -396,12 +399,12 @@ impl Repo {
 fn git_settings() -> Vec<(&'static str, String)> {
     [
         ("core.bare", "true"),
-        // The pusher's own settings may name other hooks for all repositories.
+        // Override the pusher's global git config, which may set another `core.hooksPath`.
         ("core.hooksPath", "hooks"),
         ("core.repositoryformatversion", "0"),
         ("receive.procReceiveRefs", MAIN_REF),
         ("receive.advertisePushOptions", "true"),
-        // hafen itself refuses to go back (unless `-o allow-rewind` is set), with a better message.
+        // hafen itself refuses a non-fast-forward push without `-o allow-rewind`, with a better message than git's.
         ("receive.denyNonFastForwards", "false"),
         ("receive.autogc", "false"),
         ("gc.auto", "0"),
@@ -432,7 +435,7 @@ fn major_and_minor(version: &str) -> (u32, u32) {
 
 /// Writes a small file durably, unless it has this content already.
 fn ensure_content(path: &Path, content: &str) -> Result<(), SourceError> {
-    if fs::read(path).is_ok_and(|existing| existing == content.as_bytes()) {
+    if fs::read(path).is_ok_and(|existing_content| existing_content == content.as_bytes()) {
         return Ok(());
     }
     hooks::replace_file(path, content.as_bytes(), 0o644)

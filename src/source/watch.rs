@@ -11,18 +11,19 @@ use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// One commit writes several files. The hint is sent when no file has changed for this long.
+/// A change is reported once no file has changed for this long. One commit writes several files, and should cause only
+/// one fetch.
 const DEBOUNCE_TIME: Duration = Duration::from_millis(20);
-/// The longest delay of a hint if the files change all the time.
+/// The longest time for which the report of a change is delayed if the files keep changing.
 const MAX_HINT_DELAY: Duration = Duration::from_millis(500);
 
-/// A running watch. It ends when this is dropped.
+/// Watches a local git repository for changed refs, until this value is dropped.
 pub struct LocalWatch {
     _watcher: notify::RecommendedWatcher,
 }
 
-/// Sends a hint after each change of a ref in the repository at `url`, if `url` is a local path or a `file://` url.
-/// Otherwise returns `None`.
+/// Sends a hint to fetch on the channel `hints` after each change of a ref in the repository at `url`, if `url` is a
+/// local path or a `file://` url. Otherwise returns `None`.
 ///
 /// If the channel is full, the hint is dropped, because another one is already waiting in it.
 pub fn watch_local(url: &str, hints: tokio::sync::mpsc::Sender<()>) -> Result<Option<LocalWatch>, SourceError> {
@@ -79,8 +80,8 @@ fn is_ref_path(git_dir: &Path, path: &Path) -> bool {
     relative.starts_with("refs") || relative.starts_with("reftable") || relative == Path::new("packed-refs")
 }
 
-/// The same rule as git's: a url with a scheme is not a path, and `host:path` is not one either, unless a slash comes
-/// before the colon.
+/// The path that a git url names, or None for a remote url. As in git, a url with a scheme other than `file://` is
+/// remote. So is `host:path`, unless a slash comes before the colon.
 fn local_path(url: &str) -> Option<PathBuf> {
     if let Some(path) = url.strip_prefix("file://") {
         // Nobody uses `file://localhost/path`, so it is not supported.

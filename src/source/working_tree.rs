@@ -33,12 +33,12 @@ impl RepoLocation {
     }
 }
 
-/// Whether git ignores this path, so that no push has it. False outside of a repository.
+/// Whether git ignores this path, so that it would be missing from a push. False outside of a repository.
 pub fn is_ignored(path: &Path) -> bool {
     check_ignored(path).unwrap_or(false)
 }
 
-/// Like [`is_ignored`]. None: the path is in no repository that can be read.
+/// Like [`is_ignored`], but returns None if the path is in no readable repository.
 fn check_ignored(path: &Path) -> Option<bool> {
     let parent = path.parent()?;
     let directory = if parent == Path::new("") { Path::new(".") } else { parent };
@@ -62,7 +62,8 @@ impl Repo {
         Ok(Revision::new(commit.id().to_string()))
     }
 
-    /// Names the cause of a missing object, if this repository is a partial clone.
+    /// If this repository is a partial clone, replaces an error about a missing object with one that names this cause.
+    /// Returns other errors unchanged.
     pub fn explain_missing_object(&self, error: SourceError) -> SourceError {
         let is_missing_object = matches!(error, SourceError::Git { .. } | SourceError::Incomplete { .. });
         if is_missing_object && self.is_partial_clone() {

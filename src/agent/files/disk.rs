@@ -1,7 +1,8 @@
 //! Reads and writes files in directories that other users may own.
 //!
-//! Directories are opened one by one, and a file is made, owned and renamed within its open directory. A link on the
-//! way is followed only where nobody but root can have put it. So nobody can redirect a write to another path.
+//! The directories of a path are opened one by one. A file is created, chowned and renamed relative to its open
+//! directory. A symbolic link in the path is followed only if no other user can write to the directory that contains
+//! it. So nobody can redirect a write to another path.
 
 use hafen_files::{Durability, FileEntry};
 use nix::errno::Errno;
@@ -17,13 +18,14 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
-/// The largest file that is replaced. Its copy is a part of the ledger.
+/// The largest existing file that hafen replaces. The limit is needed because hafen stores the original content in the
+/// file set's ledger, to restore it later.
 const MAX_FILE_BYTES: u64 = 16 << 20;
-/// The most links on one path, as in Linux.
+/// The most symbolic links that are followed in one path. Linux has the same limit.
 const MAX_SYMLINKS: u32 = 40;
 const NOFOLLOW_FLAGS: OFlag = OFlag::O_NOFOLLOW.union(OFlag::O_CLOEXEC);
 
-/// A name in an open directory.
+/// A file, addressed by its name and an open descriptor of its directory, as for `openat`.
 pub struct FileInDir {
     dir: File,
     name: OsString,
@@ -36,7 +38,8 @@ pub enum MissingDirs {
     Fail,
 }
 
-/// Opens a directory, and follows only the symbolic links that are in trusted directories.
+/// Opens a directory. A symbolic link in the path is followed only if it lies in a directory that only root or the
+/// daemon's user can write to.
 pub fn open_dir(path: &Path, missing_dirs: MissingDirs) -> io::Result<File> {
     let mut current_dir = File::open("/")?;
     let mut remaining_components = reversed_components(path);
@@ -47,7 +50,7 @@ pub fn open_dir(path: &Path, missing_dirs: MissingDirs) -> io::Result<File> {
             Err(Errno::ENOENT) if missing_dirs == MissingDirs::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
                 current_dir = open_child_dir(&current_dir, &name)?;
-                // The daemon's umask would lock the service out.
+                // Open the new directory to all users: with the daemon's strict umask, the service could not enter it.
                 if is_trusted_dir(&current_dir)? {
                     current_dir.set_permissions(Permissions::from_mode(0o755))?;
                 }
@@ -97,7 +100,8 @@ impl FileInDir {
         Ok(Self { dir: open_dir(parent, missing_dirs)?, name: name.to_owned() })
     }
 
-    /// The name of the staged file. It does not match `*.conf`, and cron and logrotate ignore it.
+    /// The name of the temporary file that is later renamed to this file. The name does not match `*.conf`, and cron
+    /// and logrotate ignore it.
     fn staged_name(&self) -> OsString {
         [OsStr::new("."), &self.name, OsStr::new(".hafen~")].into_iter().collect()
     }
@@ -158,7 +162,8 @@ impl FileInDir {
     }
 
     pub fn discard_staged(&self) -> io::Result<()> {
-        // A file system that is read-only refuses even to remove what is not there.
+        // Check first that the file exists: on a read-only file system, `unlinkat` fails with EROFS even for a missing
+        // file.
         fstatat(&self.dir, self.staged_name().as_os_str(), AtFlags::AT_SYMLINK_NOFOLLOW)?;
         Ok(unlinkat(&self.dir, self.staged_name().as_os_str(), UnlinkatFlags::NoRemoveDir)?)
     }

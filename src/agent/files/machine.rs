@@ -1,4 +1,5 @@
-//! This node as a [`FileHost`]. Every step blocks, so it runs on a thread of its own.
+//! Implements [`FileHost`] with the real file system and programs of this node. Every method blocks, so callers use a
+//! blocking thread.
 
 use super::disk::{self, FileInDir, MissingDirs, none_if_missing};
 use super::{FileSetStore, namespace};
@@ -8,7 +9,7 @@ use crate::process::Program;
 use crate::secrets;
 use crate::systemd::Systemd;
 use hafen_files::{
-    Durability, FileEntry, FileError, FileHost, FileLedger, FileOwner, FileResult, FileSetRecords, InstallProgress,
+    Durability, FileEntry, FileError, FileHost, FileLedger, FileResult, FileSetRecords, InstallProgress, OwnerIds,
     PathChanges,
 };
 use hafen_model::{ExecStatus, FileSetId, SecretRefs};
@@ -22,11 +23,12 @@ use std::time::Duration;
 
 /// The time-out of a check command. It is short, because a push waits for the checks.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
-/// For the `onChange` of a Files document: as long as the operations of a resource by default.
+/// The time-out of the `onChange` command of a Files document. It equals the default time-out of a resource's
+/// operations.
 const ON_CHANGE_TIMEOUT: Duration = hafen_model::OperationSettings::DEFAULT_TIMEOUT;
 
 #[derive(Clone)]
-pub struct LocalMachine {
+pub struct LocalFileHost {
     pub store: Arc<FileSetStore>,
     pub systemd: Arc<Systemd>,
     pub journal: Arc<OperationJournal>,
@@ -35,7 +37,7 @@ pub struct LocalMachine {
 
 /// Why a step on this node failed. A message includes its cause, because it is stored as one line.
 #[derive(Debug, thiserror::Error)]
-enum MachineError {
+enum FileHostError {
     #[error("{path}: {cause}")]
     Io { path: String, cause: io::Error },
     #[error("{path}: somebody removed the new file")]
@@ -54,8 +56,8 @@ enum MachineError {
     CreateNamespace(io::Error),
 }
 
-impl From<MachineError> for FileError {
-    fn from(error: MachineError) -> Self {
+impl From<FileHostError> for FileError {
+    fn from(error: FileHostError) -> Self {
         Self::host(error)
     }
 }
@@ -75,14 +77,14 @@ impl std::fmt::Display for AccountKind {
     }
 }
 
-impl LocalMachine {
+impl LocalFileHost {
     /// Creates a mount namespace in which these changes are visible.
     fn create_namespace(&self, changes: &PathChanges) -> io::Result<File> {
         namespace::create_namespace(changes, &self.store.scratch_dir()?)
     }
 }
 
-impl FileHost for LocalMachine {
+impl FileHost for LocalFileHost {
     fn records(&self, file_set: &FileSetId) -> FileResult<FileSetRecords> {
         self.store.records(file_set).map_err(FileError::host)
     }
@@ -92,11 +94,11 @@ impl FileHost for LocalMachine {
     }
 
     fn save_ledger(&mut self, file_set: &FileSetId, ledger: Option<&FileLedger>) -> FileResult {
-        Ok(self.store.save_ledger(file_set, ledger).map_err(MachineError::SaveLedger)?)
+        Ok(self.store.save_ledger(file_set, ledger).map_err(FileHostError::SaveLedger)?)
     }
 
     fn save_progress(&mut self, file_set: &FileSetId, progress: &InstallProgress) -> FileResult {
-        Ok(self.store.save_progress(file_set, progress).map_err(MachineError::SaveProgress)?)
+        Ok(self.store.save_progress(file_set, progress).map_err(FileHostError::SaveProgress)?)
     }
 
     fn read_entry(&self, path: &str) -> FileResult<Option<FileEntry>> {
@@ -123,7 +125,7 @@ impl FileHost for LocalMachine {
 
     fn commit_staged(&mut self, path: &str, durability: Durability) -> FileResult {
         if with_file(path, |file| file.rename_staged(durability))?.is_none() {
-            return Err(MachineError::StagedFileRemoved { path: path.to_owned() }.into());
+            return Err(FileHostError::StagedFileRemoved { path: path.to_owned() }.into());
         }
         // A new file inherits the SELinux label of its directory, but the policy may require another one.
         if Path::new("/sys/fs/selinux/enforce").exists()
@@ -150,11 +152,11 @@ impl FileHost for LocalMachine {
         let backup_path = self
             .store
             .back_up_edit(path, entry)
-            .map_err(|cause| MachineError::BackUp { path: path.to_owned(), cause })?;
+            .map_err(|cause| FileHostError::BackUp { path: path.to_owned(), cause })?;
         Ok(backup_path.display().to_string())
     }
 
-    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<FileOwner> {
+    fn resolve_owner(&self, owner: Option<&str>, group: Option<&str>) -> FileResult<OwnerIds> {
         let user = match owner {
             Some(name) => resolve_account(AccountKind::User, name)?,
             None => Uid::effective().as_raw(),
@@ -163,7 +165,7 @@ impl FileHost for LocalMachine {
             Some(name) => resolve_account(AccountKind::Group, name)?,
             None => Gid::effective().as_raw(),
         };
-        Ok(FileOwner { user, group })
+        Ok(OwnerIds { user, group })
     }
 
     fn decrypt_secrets(&self, secrets: &SecretRefs) -> FileResult<BTreeMap<String, String>> {
@@ -174,7 +176,7 @@ impl FileHost for LocalMachine {
     fn run_check(&mut self, command: &[String], changes: &PathChanges) -> FileResult {
         let mut program = command::program(command, CHECK_TIMEOUT);
         if !changes.is_empty() {
-            program.mount_namespace = Some(self.create_namespace(changes).map_err(MachineError::CreateNamespace)?);
+            program.mount_namespace = Some(self.create_namespace(changes).map_err(FileHostError::CreateNamespace)?);
         }
         run_blocking(program)
     }
@@ -202,32 +204,32 @@ impl FileHost for LocalMachine {
 }
 
 fn run_blocking(program: Program) -> FileResult {
-    let finished = block_on(command::run(program));
-    if finished.status != ExecStatus::Exited(0) {
-        return Err(FileError::host(CommandFailure::new(finished.status, &finished.output)));
+    let program_result = block_on(command::run(program));
+    if program_result.status != ExecStatus::Exited(0) {
+        return Err(FileError::host(CommandFailure::new(program_result.status, &program_result.output)));
     }
     Ok(())
 }
 
-/// Runs an operation on a file. None: the file or its directory does not exist.
+/// Runs an operation on a file, and returns its result. Returns None if the file or its directory does not exist.
 fn with_file<T>(path: &str, operation: impl FnOnce(&FileInDir) -> io::Result<T>) -> FileResult<Option<T>> {
     let result = FileInDir::open(Path::new(path), MissingDirs::Fail).and_then(|file| operation(&file));
     with_path_context(path, none_if_missing(result))
 }
 
 fn with_path_context<T>(path: &str, result: io::Result<T>) -> FileResult<T> {
-    result.map_err(|cause| MachineError::Io { path: path.to_owned(), cause }.into())
+    result.map_err(|cause| FileHostError::Io { path: path.to_owned(), cause }.into())
 }
 
 /// The id of a user or group, which is given by its name or as a number.
-fn resolve_account(kind: AccountKind, name: &str) -> Result<u32, MachineError> {
+fn resolve_account(kind: AccountKind, name: &str) -> Result<u32, FileHostError> {
     if let Ok(id) = name.parse() {
         return Ok(id);
     }
     match look_up_account(kind, name) {
         Ok(Some(id)) => Ok(id),
-        Ok(None) => Err(MachineError::UnknownAccount { kind, name: name.to_owned() }),
-        Err(cause) => Err(MachineError::LookUpAccount { kind, name: name.to_owned(), cause }),
+        Ok(None) => Err(FileHostError::UnknownAccount { kind, name: name.to_owned() }),
+        Err(cause) => Err(FileHostError::LookUpAccount { kind, name: name.to_owned(), cause }),
     }
 }
 

@@ -7,6 +7,6 @@ mod namespace;
 mod store;
 
 pub(super) use disk::none_if_missing;
-pub(super) use machine::LocalMachine;
+pub(super) use machine::LocalFileHost;
 pub(super) use store::FileSetStore;
 pub use store::STORE_DIRECTORY;

@@ -1,7 +1,7 @@
 //! A mount namespace in which new files are already installed, while all other processes still see the old ones.
 //!
-//! Each directory with a change is covered by a tmpfs. That holds the new files, and a bind mount of everything else.
-//! So names, includes and mounts below are right, and no overlay file system is needed.
+//! Each directory with a change is covered by a tmpfs. The tmpfs holds the new files, and a bind mount of each
+//! unchanged entry. So a check command finds every file under its real path, and no overlay file system is needed.
 
 use super::disk::{FileInDir, MissingDirs, none_if_missing};
 use hafen_files::{Durability, FileEntry, PathChanges};
@@ -13,7 +13,7 @@ use std::io;
 use std::os::unix::fs::{MetadataExt, chown, symlink};
 use std::path::{Path, PathBuf};
 
-/// The changes below one directory, by relative path. None: the path is removed.
+/// The new content of each changed file below one directory, by relative path. None means that the file is removed.
 type DirChanges<'a> = BTreeMap<&'a Path, Option<&'a FileEntry>>;
 
 /// Creates the namespace. It lasts while the returned file is open or a process is in it. `scratch_dir` must be empty.
@@ -25,7 +25,7 @@ pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result
         let relative_path = path.strip_prefix(dir).map_err(io::Error::other)?;
         changes_by_dir.entry(fs::canonicalize(dir)?).or_default().insert(relative_path, entry.as_ref());
     }
-    // Only this thread enters the namespace, and then it ends.
+    // Use a short-lived thread, so that no other thread of the daemon ends up in the new namespace.
     std::thread::scope(|scope| {
         let thread =
             std::thread::Builder::new().spawn_scoped(scope, || enter_new_namespace(&changes_by_dir, scratch_dir))?;

@@ -1,4 +1,5 @@
-//! The records of all sets on this node, in memory and on disk. They hold secrets, so only root reads them.
+//! Stores what this node knows about each file set: its ledger (rendered versions and replaced files) and its
+//! installation progress. Both are on disk and cached in memory. They hold secrets, so only root can read them.
 //!
 //! `DATA_DIR/files/SET.ledger` is the ledger. `SET.progress` is next to it, or for a service in `RUN_DIR/files`, which
 //! a boot empties. `DATA_DIR/files/edits` has the copies of files that were edited by hand; nothing removes them.
@@ -14,7 +15,7 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The name of the store in the data directory.
+/// The subdirectory of the data directory that holds the records of file sets.
 pub const STORE_DIRECTORY: &str = "files";
 
 pub struct FileSetStore {
@@ -44,13 +45,14 @@ impl FileSetStore {
         }
     }
 
-    /// Reads the records of earlier daemons, and returns their sets.
+    /// Loads the records that are on disk into the cache, and returns the ids of their file sets.
     pub fn load(&self) -> Vec<FileSetId> {
         let Ok(entries) = fs::read_dir(&self.persistent_dir) else { return Vec::new() };
         let mut file_sets = Vec::new();
         for entry in entries.flatten() {
-            if let Some(file_set) = entry.file_name().to_str().and_then(set_of_ledger_file) {
-                // The first job of the set reads the records again, and reports the error.
+            if let Some(file_set) = entry.file_name().to_str().and_then(parse_ledger_file_name) {
+                // Ignore a read error here: the first job for this file set reads the records again, and reports the
+                // error.
                 self.records(&file_set).ok();
                 file_sets.push(file_set);
             }
@@ -103,17 +105,18 @@ impl FileSetStore {
         Ok(backup_path)
     }
 
-    /// An empty directory.
+    /// Creates an empty directory that serves as a temporary mount point, and returns its path.
     pub(super) fn scratch_dir(&self) -> io::Result<PathBuf> {
         create_private_dir(&self.runtime_dir.join("view"))
     }
 
-    /// The ledger must survive a reboot.
+    /// The path of a file set's ledger. It is in the data directory, because the ledger must survive a reboot.
     fn ledger_path(&self, file_set: &FileSetId) -> PathBuf {
         self.persistent_dir.join(file_name(file_set, "ledger"))
     }
 
-    /// The progress of a service must not survive a reboot, because the service does not.
+    /// The path of the file that records which files are installed and loaded. For the file set of a resource it is in
+    /// the run directory: a reboot stops the service, so it must also reset this record.
     fn progress_path(&self, file_set: &FileSetId) -> PathBuf {
         let dir = if file_set.resource().is_some() { &self.runtime_dir } else { &self.persistent_dir };
         dir.join(file_name(file_set, "progress"))
@@ -128,8 +131,8 @@ fn file_name(file_set: &FileSetId, extension: &str) -> String {
     format!("{}.{extension}", file_set.to_string().replace('/', "-"))
 }
 
-/// The inverse of [`file_name`] for ledgers.
-fn set_of_ledger_file(name: &str) -> Option<FileSetId> {
+/// The id of the file set whose ledger has this file name. This is the inverse of [`file_name`].
+fn parse_ledger_file_name(name: &str) -> Option<FileSetId> {
     name.strip_suffix(".ledger")?.replacen('-', "/", 1).try_into().ok()
 }
 

@@ -2,7 +2,7 @@
 //! stops `drbdadm` for all resources of a host.
 
 use super::{
-    HostError, HostResult, LocalHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes,
+    HostError, HostResult, LocalGuestHost, create_public_dir, query, read_if_exists, remove_if_exists, volumes,
     with_path_context,
 };
 use hafen_guest::{DrbdDiskState, DrbdPeer, DrbdRequest, DrbdStatus, FencePeerVerdict, GuestVolume};
@@ -10,10 +10,11 @@ use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The name of DRBD's `fence-peer` handler among the shims.
+/// The name of the script that DRBD runs as its `fence-peer` handler. It is installed in the directory of the shims.
 pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
-/// The exit code of the shim. It differs from the codes of hafen's own errors, after which the handler asks again.
+/// The exit code with which `hafen shim hafen-fence-peer` passes a verdict to the handler script. The codes differ from
+/// those of hafen's own errors, after which the script asks again.
 pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
     match verdict {
         FencePeerVerdict::ResumeWrites => 40,
@@ -22,14 +23,14 @@ pub fn fence_peer_exit_code(verdict: FencePeerVerdict) -> u8 {
     }
 }
 
-/// The script of DRBD's `fence-peer` handler. For DRBD, exit code 4 means that the peer's replica is outdated. After a
-/// code that it does not know, writes stay blocked.
+/// The text of the script that DRBD runs as its `fence-peer` handler. Exit code 4 tells DRBD that the peer's disk is
+/// outdated, so writes resume. DRBD does not know exit code 20, so writes stay blocked.
 pub fn fence_peer_script(binary: &str) -> String {
-    let proceed_code = fence_peer_exit_code(FencePeerVerdict::ResumeWrites);
+    let resume_writes_code = fence_peer_exit_code(FencePeerVerdict::ResumeWrites);
     let refuse_code = fence_peer_exit_code(FencePeerVerdict::Refuse);
     format!(
         "#!/bin/sh\nwhile :; do\n  '{binary}' shim {FENCE_PEER_HANDLER} \"${{DRBD_RESOURCE#hafen-}}\"\n  \
-         case $? in {proceed_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
+         case $? in {resume_writes_code}) exit 4 ;; {refuse_code}) exit 20 ;; esac\n  sleep 0.3\ndone\n"
     )
 }
 
@@ -37,14 +38,14 @@ fn resource_name(volume: &GuestVolume) -> String {
     format!("hafen-{}", volume.id)
 }
 
-/// The status of this host's replica. None: it is not up.
+/// Asks DRBD for the status of this host's disk replica. Returns None if the DRBD resource is not up.
 pub fn query_replica(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>> {
     if !Path::new("/proc/drbd").exists() {
         return Ok(None);
     }
     let name = resource_name(volume);
     let events = query(&["drbdsetup", "events2", "--now", "all"])?;
-    let Some(mut status) = (ResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
+    let Some(mut status) = (DrbdResourceEvents { text: &events, resource: &name }).status() else { return Ok(None) };
     let config = query(&["drbdsetup", "show", &name])?;
     status.allows_two_primaries =
         config.lines().any(|line| line.split_whitespace().eq(["allow-two-primaries", "yes;"]));
@@ -52,13 +53,14 @@ pub fn query_replica(volume: &GuestVolume) -> HostResult<Option<DrbdStatus>> {
 }
 
 /// The output of `drbdsetup events2`, which has lines such as `exists device name:RESOURCE disk:UpToDate`.
-struct ResourceEvents<'a> {
+struct DrbdResourceEvents<'a> {
     text: &'a str,
     resource: &'a str,
 }
 
-impl ResourceEvents<'_> {
-    /// The status, except for `allows_two_primaries`, which the events do not have.
+impl DrbdResourceEvents<'_> {
+    /// Parses the status of the DRBD resource. `allows_two_primaries` is always false, because the events do not show
+    /// it.
     fn status(&self) -> Option<DrbdStatus> {
         let connection = self.field("connection", "connection");
         let peer_disk = self.field("peer-device", "peer-disk");
@@ -96,7 +98,7 @@ fn parse_disk_state(name: Option<&str>) -> DrbdDiskState {
     }
 }
 
-impl LocalHost {
+impl LocalGuestHost {
     pub(super) fn run_drbd(&self, volume: &GuestVolume, request: DrbdRequest) -> HostResult {
         let name = resource_name(volume);
         let minor = volume.record.port.to_string();
@@ -104,11 +106,13 @@ impl LocalHost {
             DrbdRequest::Format => self.drbdadm(volume, &["create-md", "--force"]),
             DrbdRequest::Up => {
                 link_device(volume)?;
-                // This finds the metadata if the volume has grown while it was down, and fails otherwise.
+                // If the volume grew while the DRBD resource was down, `check-resize` finds the metadata at its old
+                // position. Otherwise the command fails, which is harmless.
                 self.drbdadm(volume, &["check-resize"]).ok();
                 self.drbdadm(volume, &["up"])
             }
-            // `drbdsetup` needs no resource file, so these also work on a node that the manifests no longer have.
+            // `Down` and the following requests use `drbdsetup`, which needs no resource file. So they also work on a
+            // node that was removed from the manifests.
             DrbdRequest::Down => {
                 self.run_journalled(&["drbdsetup", "down", &name])?;
                 remove_if_exists(volume.record.place.source_path(&volume.id))
@@ -177,8 +181,8 @@ impl LocalHost {
         let fencing = "fencing resource-and-stonith;";
         let (disk_options, net_options, options) =
             if is_drbd_9()? { ("", fencing, "  options { auto-promote no; }\n") } else { (fencing, "", "") };
-        // With these time-outs, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the first sync going while
-        // the guest is busy.
+        // With the time-outs below, a lost peer blocks writes for 3 to 5 s. `c-min-rate` keeps the initial resync going
+        // while the guest is busy.
         let text = format!(
             "global {{ usage-count no; }}\nresource {name} {{\n  device minor {port};\n  disk /dev/{disk};\n  \
              meta-disk internal;\n{options}  disk {{ on-io-error detach; c-min-rate 10M; resync-rate 50M; {disk_options} }}\n  \

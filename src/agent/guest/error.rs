@@ -87,7 +87,8 @@ pub enum HostError {
 }
 
 impl HostError {
-    /// Whether a program has failed, and has printed this text at the end. `virsh` exits with 1 for all errors.
+    /// Whether this error is a failed program whose last lines of output contain `text`. Only the output distinguishes
+    /// the errors of `virsh`, which always exits with 1.
     pub(super) fn program_printed(&self, text: &str) -> bool {
         matches!(self, Self::ProgramFailed { failure: CommandFailure::Output(output), .. } if output.contains(text))
     }

@@ -1,8 +1,8 @@
 //! Images and CD-ROMs: fetches and checks them, and writes them to disks.
 
 use super::{
-    HostError, HostResult, IMAGE_TIMEOUT, LocalHost, create_public_dir, query_json, read_if_exists, remove_if_exists,
-    run_for_output, with_path_context,
+    HostError, HostResult, IMAGE_TIMEOUT, LocalGuestHost, create_public_dir, query_json, read_if_exists,
+    remove_if_exists, run_for_output, with_path_context,
 };
 use crate::command::{self, block_on};
 use hafen_guest::GuestVolume;
@@ -18,7 +18,7 @@ use std::time::Duration;
 
 /// The formats for which `qemu-img info` lists all other files that an image refers to.
 pub(super) const SUPPORTED_FORMATS: [&str; 6] = ["raw", "qcow2", "vmdk", "vhdx", "vpc", "vdi"];
-/// How often the progress of an image is reported. Each report is an entry in the log.
+/// How often the progress of writing a disk image is reported. Each report is an entry in the Raft log.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(3);
 /// Where libvirt keeps the state of each TPM.
 const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
@@ -26,7 +26,7 @@ const TPM_STATE_DIR: &str = "/var/lib/libvirt/swtpm";
 #[derive(Debug, PartialEq, Eq)]
 pub struct ImageInfo {
     pub format: String,
-    /// The size of the disk in the image.
+    /// The virtual size of the disk that the image contains.
     pub size: SizeMib,
 }
 
@@ -72,7 +72,7 @@ fn parse_progress(stdout: &str) -> Option<u8> {
     stdout.rsplit_once('(')?.1.split_once('.')?.0.parse().ok()
 }
 
-impl LocalHost {
+impl LocalGuestHost {
     /// Fetches and checks an image, and returns its path. A file on the host is not copied.
     pub(super) fn fetch_file(&self, image: &DiskImage) -> HostResult<String> {
         if is_local(image) {
@@ -94,7 +94,7 @@ impl LocalHost {
         let lock_file = with_path_context(GUEST_MEDIA_DIR, File::create(&lock_path))?;
         let _lock = Flock::lock(lock_file, FlockArg::LockExclusive)
             .map_err(|(_, cause)| HostError::Lock { path: lock_path, cause })?;
-        // Another guest may have fetched it while this one waited for the lock.
+        // Check again: the start of another guest may have downloaded the image while this thread waited for the lock.
         if Path::new(&path).exists() {
             return Ok(());
         }
@@ -139,16 +139,16 @@ impl LocalHost {
     ) -> HostResult {
         let source = if is_local(image) { image.from.clone() } else { image.path() };
         let format = inspect(&source)?.format;
-        let place = &volume.record.place;
+        let disk_location = &volume.record.place;
         let progress_file = self.state_file("progress").to_string_lossy().into_owned();
-        let destination = match place {
+        let destination = match disk_location {
             DiskLocation::Folder(_) => super::volumes::partial_path(volume),
-            DiskLocation::Rbd(_) => format!("rbd:{}", place.source_path(&volume.id)),
-            DiskLocation::Volume { .. } | DiskLocation::Device(_) => place.source_path(&volume.id),
+            DiskLocation::Rbd(_) => format!("rbd:{}", disk_location.source_path(&volume.id)),
+            DiskLocation::Volume { .. } | DiskLocation::Device(_) => disk_location.source_path(&volume.id),
         };
         let mut args = vec!["sh", "-c", r#"exec "$@" >"$0""#, &progress_file, "qemu-img", "convert", "-p", "-n"];
         // A new logical volume may hold old data, so qemu-img must write the image's zeros too.
-        if place.nodes().is_empty() {
+        if disk_location.nodes().is_empty() {
             args.push("--target-is-zero");
         }
         args.extend(["-t", "writeback", "-f", &format, "-O", "raw", &source, &destination]);
@@ -189,7 +189,8 @@ impl LocalHost {
         let link = format!("{TPM_STATE_DIR}/{}", guest.uuid);
         with_path_context(&state_dir, fs::create_dir_all(&state_dir))?;
         create_public_dir(TPM_STATE_DIR)?;
-        // A guest that was taken over has its state in libvirt's directory. It is copied, and the original is kept.
+        // If the guest existed before hafen managed it, its TPM state is in libvirt's own directory. Copy the state,
+        // and keep the original directory under another name.
         if fs::symlink_metadata(&link).is_ok_and(|metadata| metadata.is_dir()) {
             self.run_journalled(&["cp", "--archive", "--backup=numbered", &format!("{link}/."), &state_dir])?;
             with_path_context(&link, fs::rename(&link, format!("{link}.taken-over")))?;
@@ -210,7 +211,8 @@ impl LocalHost {
         // The seed can hold secrets, so only root may read it. libvirt opens it for the guest.
         let mut args = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
         args.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data_arg]);
-        // The guest may have been started with a `cloudInit` that its manifest no longer has.
+        // The user data may be missing: the guest may have been started with a `cloudInit` that its manifest no longer
+        // has.
         if Path::new(&user_data).exists() {
             args.push(&user_data_arg);
         }

@@ -1,7 +1,7 @@
 //! Controls libvirt through `virsh`.
 
 use super::{
-    CHANGE_TIMEOUT, HostError, HostResult, LocalHost, QUERY_TIMEOUT, processes, query, read_if_exists,
+    CHANGE_TIMEOUT, HostError, HostResult, LocalGuestHost, QUERY_TIMEOUT, processes, query, read_if_exists,
     remove_if_exists, run_for_output, tpm, with_path_context,
 };
 use crate::command::{self, block_on};
@@ -19,13 +19,14 @@ use std::path::{Path, PathBuf};
 const VIRSH: [&str; 4] = ["virsh", "--quiet", "--connect", "qemu:///system"];
 /// Where libvirt stores the domains that were defined.
 const DEFINED_DOMAINS_DIR: &str = "/etc/libvirt/qemu";
-/// The domain as it is started, if it differs from the rendered one.
+/// The state file with the domain XML after hafen has added `persistent_state` to its TPM. It is written only if the
+/// rendered XML lacks that attribute.
 const PROTECTED_DOMAIN_FILE: &str = "domain.xml";
 
 /// What `virsh create` prints while libvirt believes that the domain runs.
-const ALREADY_ACTIVE: &str = "already active";
+const ALREADY_ACTIVE_MESSAGE: &str = "already active";
 /// What `virsh undefine` before 8.9 prints about the option `--keep-tpm`, which it does not know.
-const UNKNOWN_KEEP_TPM: &str = "keep-tpm";
+const UNKNOWN_KEEP_TPM_MESSAGE: &str = "keep-tpm";
 
 /// The state file with the id of the last migration. `virsh` holds a lock on it while it runs.
 pub const MIGRATION_FILE: &str = "move";
@@ -42,7 +43,7 @@ pub fn virsh_on_guest(guest: &Guest, subcommand: &str) -> HostResult<String> {
 
 /// A console of a running guest. Only root can open it.
 pub enum GuestConsole {
-    /// A terminal.
+    /// The pseudo-terminal of the guest's serial port.
     Serial(PathBuf),
     /// A socket that speaks VNC.
     Screen(PathBuf),
@@ -80,7 +81,7 @@ fn has_uuid(xml: &str, guest: &Guest) -> bool {
 }
 
 /// Checks that this host can run the guest.
-pub(super) fn check_prerequisites(guest: &Guest, start: StartKind) -> HostResult {
+pub(super) fn check_prerequisites(guest: &Guest, start_kind: StartKind) -> HostResult {
     query(&[&VIRSH[..], &["uri"]].concat()).map_err(|error| HostError::LibvirtUnavailable(Box::new(error)))?;
     for bridge in &guest.bridges {
         if nix::net::if_::if_nametoindex(bridge.as_str()).is_err() {
@@ -94,7 +95,7 @@ pub(super) fn check_prerequisites(guest: &Guest, start: StartKind) -> HostResult
     }
     let meminfo = read_if_exists("/proc/meminfo")?.unwrap_or_default();
     // A boot is tried with any amount of memory, because the guest would be down otherwise.
-    if start == StartKind::IncomingMigration
+    if start_kind == StartKind::IncomingMigration
         && let Some(available_mib) = available_memory_mib(&meminfo)
         && available_mib < guest.memory.0
     {
@@ -108,7 +109,7 @@ fn available_memory_mib(meminfo: &str) -> Option<u64> {
     Some(kib.parse::<u64>().ok()? >> 10)
 }
 
-impl LocalHost {
+impl LocalGuestHost {
     /// Runs a subcommand of `virsh` that changes something.
     fn virsh(&self, args: &[&str]) -> HostResult {
         self.run_journalled(&[&VIRSH[..], args].concat())
@@ -140,13 +141,14 @@ impl LocalHost {
         if !has_uuid(&xml, guest) {
             return Err(HostError::DomainLacksUuid);
         }
-        if let Some(protected) = tpm::with_persistent_state(&xml) {
-            self.write_state_file(PROTECTED_DOMAIN_FILE, &protected)?;
+        if let Some(protected_xml) = tpm::with_persistent_state(&xml) {
+            self.write_state_file(PROTECTED_DOMAIN_FILE, &protected_xml)?;
             path = self.state_file(PROTECTED_DOMAIN_FILE).display().to_string();
         }
         match self.virsh(&["create", "--paused", &path]) {
-            // libvirt has not noticed yet that the last process is gone.
-            Err(error) if error.program_printed(ALREADY_ACTIVE) => {
+            // libvirt has not noticed yet that the guest's previous QEMU process is gone. Destroy the domain, and try
+            // again.
+            Err(error) if error.program_printed(ALREADY_ACTIVE_MESSAGE) => {
                 virsh_on_guest(guest, "destroy").ok();
                 self.virsh(&["create", "--paused", &path])
             }
@@ -183,17 +185,17 @@ impl LocalHost {
         Ok(())
     }
 
-    /// Backs up and removes the stored domain of the guest, so that the host never starts it by itself. If that would
-    /// delete the state of its TPM, only its autostart is disabled.
+    /// Backs up and undefines the guest's persistent domain, so that libvirt never starts the guest by itself. If
+    /// undefining would delete the TPM state, this only disables the domain's autostart.
     fn undefine_stored(&self, guest: &Guest, path: &Path, xml: &str) -> HostResult {
-        let backup = format!("{GUEST_MEDIA_DIR}/{}.undefined.xml", self.guest_name());
-        with_path_context(&backup, fs::create_dir_all(GUEST_MEDIA_DIR))?;
-        with_path_context(&backup, fs::copy(path, &backup))?;
+        let backup_path = format!("{GUEST_MEDIA_DIR}/{}.undefined.xml", self.guest_name());
+        with_path_context(&backup_path, fs::create_dir_all(GUEST_MEDIA_DIR))?;
+        with_path_context(&backup_path, fs::copy(path, &backup_path))?;
         if tpm::is_unprotected(xml) && !processes::qemu_with_uuid(&guest.uuid)?.is_empty() {
             return self.disable_autostart(guest);
         }
         if let Err(error) = self.virsh(&["undefine", "--keep-nvram", "--keep-tpm", &guest.uuid]) {
-            if !error.program_printed(UNKNOWN_KEEP_TPM) {
+            if !error.program_printed(UNKNOWN_KEEP_TPM_MESSAGE) {
                 return Err(error);
             }
             if tpm::is_unprotected(xml) {
@@ -201,7 +203,7 @@ impl LocalHost {
             }
             self.virsh(&["undefine", "--keep-nvram", &guest.uuid])?;
         }
-        tracing::info!(guest = self.guest_name(), kept = backup, "its stored domain is undefined");
+        tracing::info!(guest = self.guest_name(), kept = backup_path, "its stored domain is undefined");
         Ok(())
     }
 
@@ -209,7 +211,7 @@ impl LocalHost {
         self.virsh(&["autostart", "--disable", &guest.uuid])
     }
 
-    /// Starts `virsh migrate` in the background. [`Self::read_migration`] has its result.
+    /// Starts `virsh migrate` in the background. [`Self::read_migration`] returns the result later.
     pub(super) fn migrate(&self, guest: &Guest, to: &NodeId, migration_id: LogIndex) -> HostResult {
         if matches!(self.read_migration()?, Some((_, MigrationProgress::Running))) {
             return Err(MigrationError::PreviousStillRuns.into());
@@ -236,7 +238,8 @@ impl LocalHost {
         if connect == Connect::Tls {
             args.push("--tls");
         }
-        // libvirt recognizes only some kinds of shared storage. The target has checked the disks of the manifest.
+        // libvirt recognizes only some kinds of shared storage, and refuses to migrate with others. Skipping its check
+        // is safe here, because the destination host has checked all disks of the manifest.
         if has_only_declared_disks(guest)? {
             args.push("--unsafe");
         }
@@ -276,15 +279,15 @@ fn has_only_declared_disks(guest: &Guest) -> HostResult<bool> {
     if !guest.has_custom_domain {
         return Ok(true);
     }
-    let declared: Vec<String> = guest.disks.iter().map(|(id, disk)| disk.location.source_path(id)).collect();
-    Ok(list_drives(guest)?.iter().all(|drive| declared.contains(&drive.source)))
+    let declared_paths: Vec<String> = guest.disks.iter().map(|(id, disk)| disk.location.source_path(id)).collect();
+    Ok(list_drives(guest)?.iter().all(|drive| declared_paths.contains(&drive.source)))
 }
 
 /// A `<disk>` of a domain.
 struct Drive {
-    /// Its name in the guest, such as `vda`.
+    /// The device name in the guest, such as `vda`.
     target: String,
-    /// Its file, device or image on the host.
+    /// The file, block device or Ceph image on the host that backs the drive.
     source: String,
 }
 
@@ -304,7 +307,7 @@ fn list_drives(guest: &Guest) -> HostResult<Vec<Drive>> {
     Ok(drives)
 }
 
-/// The first of these attributes that a child element has, or an empty text.
+/// The value of the first of `attributes` that the child `element` has. Empty if there is no such child or attribute.
 fn child_attribute(parent: Node<'_, '_>, element: &str, attributes: &[&str]) -> String {
     let Some(child) = parent.children().find(|node| node.has_tag_name(element)) else { return String::new() };
     attributes.iter().find_map(|name| child.attribute(*name)).unwrap_or_default().to_owned()

@@ -1,4 +1,5 @@
-//! This node as the [`GuestHost`] of a guest. Every call blocks, so it runs on a thread of its own.
+//! Implements [`GuestHost`] with the real libvirt and storage of this node. Every method blocks, so callers use a
+//! blocking thread.
 //!
 //! libvirt, LVM, Ceph and DRBD are used through their command-line tools, so that hafen links none of them.
 
@@ -33,28 +34,29 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// For a program that only reads.
+/// The time-out of a program that only reads, such as `virsh domstate`.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(10);
-/// For a program that changes something.
+/// The time-out of a program that changes something, such as `lvcreate`.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-/// For downloading, checking or writing an image: 2 TB at 100 MB/s.
+/// The time-out for downloading, checking or writing a disk image. It allows for 2 TB at 100 MB/s.
 pub const IMAGE_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
 
-/// The state file that exists while the guest's process was never resumed.
-const UNRESUMED_FILE: &str = "marked";
-/// The state file that lists the killed processes, whose threads may still write.
-const KILLED_FILE: &str = "killed";
+/// The name of a marker file. It exists while the guest's QEMU process, which starts paused, has not been resumed yet.
+const UNRESUMED_MARKER_FILE: &str = "marked";
+/// The name of the file that lists the guest's killed QEMU processes. Their threads may still complete disk writes.
+const KILLED_PROCESSES_FILE: &str = "killed";
 
-pub struct LocalHost {
+pub struct LocalGuestHost {
     pub instance: InstanceId,
     pub cluster: Arc<dyn GuestClusterView + Send + Sync>,
     pub cluster_id: String,
     /// The directory of this guest's state files. A reboot empties it.
     pub run_dir: PathBuf,
-    /// The command line of DRBD's handler.
+    /// The command line that DRBD runs as its `fence-peer` handler.
     pub fence_peer_command: String,
     pub journal: Arc<OperationJournal>,
-    /// Where `virsh migrate` runs, so that it outlives the daemon's unit.
+    /// The cgroup in which `virsh migrate` runs. It is outside the daemon's systemd unit, so a migration survives a
+    /// restart of the daemon.
     pub migration_cgroup: std::cell::Cell<Option<CgroupHandle>>,
     pub started_at: Instant,
 }
@@ -81,13 +83,14 @@ fn create_public_dir(path: impl AsRef<Path>) -> HostResult {
 /// Runs a program, and returns its output if it succeeds.
 async fn run_for_output(program: Program) -> HostResult<String> {
     let name = program.path.display().to_string();
-    let finished = command::run(program).await;
-    match finished.status {
-        ExecStatus::Exited(0) => Ok(finished.output),
+    let program_result = command::run(program).await;
+    match program_result.status {
+        ExecStatus::Exited(0) => Ok(program_result.output),
         ExecStatus::NotInstalled => Err(HostError::NotInstalled { program: name }),
-        status => {
-            Err(HostError::ProgramFailed { program: name, failure: CommandFailure::new(status, &finished.output) })
-        }
+        status => Err(HostError::ProgramFailed {
+            program: name,
+            failure: CommandFailure::new(status, &program_result.output),
+        }),
     }
 }
 
@@ -103,12 +106,12 @@ fn query_json(args: &[&str]) -> HostResult<serde_json::Value> {
         Ok(text) => {
             serde_json::from_str(&text).map_err(|cause| HostError::InvalidJson { program: args[0].to_owned(), cause })
         }
-        // Its standard error was discarded, so it runs again to get the message.
+        // The program's standard error was discarded. Run the program again to get its error message.
         Err(error) => Err(query(args).err().unwrap_or(error)),
     }
 }
 
-impl LocalHost {
+impl LocalGuestHost {
     fn guest_name(&self) -> &str {
         self.instance.resource.as_str()
     }
@@ -123,7 +126,8 @@ impl LocalHost {
         with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::Default))
     }
 
-    /// Runs a program with a journal entry, so that the next daemon ends it if this one dies first.
+    /// Runs a program and records it in the operation journal. If the daemon dies meanwhile, it kills the program after
+    /// its restart.
     fn spawn_journalled(
         &self,
         args: &[&str],
@@ -136,7 +140,8 @@ impl LocalHost {
                 program.journal_file = Some(journal_file);
                 Some(entry)
             }
-            // A full disk must not keep a guest from stopping, nor a replica from being demoted.
+            // Run the program without a journal entry: a full disk must not prevent stopping a guest or demoting a DRBD
+            // device.
             Err(error) => {
                 tracing::warn!(%error, "failed to write the journal");
                 None
@@ -168,7 +173,7 @@ impl LocalHost {
     }
 }
 
-impl GuestHost for LocalHost {
+impl GuestHost for LocalGuestHost {
     fn now(&self) -> Duration {
         self.started_at.elapsed()
     }
@@ -179,8 +184,8 @@ impl GuestHost for LocalHost {
     }
 
     fn has_process(&self, guest: &Guest) -> GuestResult<bool> {
-        let killed = read_if_exists(self.state_file(KILLED_FILE))?.unwrap_or_default();
-        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed.lines().any(processes::has_threads))
+        let killed_processes = read_if_exists(self.state_file(KILLED_PROCESSES_FILE))?.unwrap_or_default();
+        Ok(!processes::qemu_with_uuid(&guest.uuid)?.is_empty() || killed_processes.lines().any(processes::has_threads))
     }
 
     fn kill(&self, guest: &Guest) -> GuestResult {
@@ -188,11 +193,11 @@ impl GuestHost for LocalHost {
         if qemu_processes.is_empty() {
             return Ok(());
         }
-        let killed: String = qemu_processes.iter().map(|qemu| qemu.pid_and_start_time() + "\n").collect();
+        let killed_processes: String = qemu_processes.iter().map(|qemu| qemu.pid_and_start_time() + "\n").collect();
         for qemu in &qemu_processes {
             qemu.kill();
         }
-        if let Err(error) = self.write_state_file(KILLED_FILE, &killed) {
+        if let Err(error) = self.write_state_file(KILLED_PROCESSES_FILE, &killed_processes) {
             tracing::warn!(
                 guest = self.guest_name(),
                 why = error.to_string(),
@@ -203,20 +208,20 @@ impl GuestHost for LocalHost {
     }
 
     fn is_marked_unresumed(&self) -> GuestResult<bool> {
-        Ok(read_if_exists(self.state_file(UNRESUMED_FILE))?.is_some())
+        Ok(read_if_exists(self.state_file(UNRESUMED_MARKER_FILE))?.is_some())
     }
 
     fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
         if marked {
-            self.write_state_file(UNRESUMED_FILE, "")?;
+            self.write_state_file(UNRESUMED_MARKER_FILE, "")?;
         } else {
-            remove_if_exists(self.state_file(UNRESUMED_FILE))?;
+            remove_if_exists(self.state_file(UNRESUMED_MARKER_FILE))?;
         }
         Ok(())
     }
 
-    fn prepare_host(&self, guest: &Guest, start: StartKind) -> GuestResult {
-        libvirt::check_prerequisites(guest, start)?;
+    fn prepare_host(&self, guest: &Guest, start_kind: StartKind) -> GuestResult {
+        libvirt::check_prerequisites(guest, start_kind)?;
         Ok(self.provide_media(guest)?)
     }
 
@@ -254,8 +259,8 @@ impl GuestHost for LocalHost {
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
         let storage = self.storage(volume)?;
-        let existing = storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
-        if existing.size >= size {
+        let existing_volume = storage.find()?.ok_or_else(|| HostError::VolumeMissing(volume.record.place.clone()))?;
+        if existing_volume.size >= size {
             return Ok(());
         }
         self.save_metadata_location(volume)?;

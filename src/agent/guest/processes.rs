@@ -54,7 +54,8 @@ pub fn qemu_with_uuid(uuid: &str) -> HostResult<Vec<QemuProcess>> {
     Ok(list_qemu()?.into_iter().filter(|qemu| qemu.uuid == uuid).collect())
 }
 
-/// None: libvirt did not start this process, because it has no UUID.
+/// Reads the guest's name and UUID from the command line of a QEMU process. Returns None if there is no `-uuid`, which
+/// means that libvirt did not start the process.
 fn parse_command_line(pid: i32, command_line: &str) -> Option<QemuProcess> {
     let uuid = option_value(command_line, "-uuid")?.to_ascii_lowercase();
     let name = option_value(command_line, "-name").and_then(|value| value.strip_prefix("guest=")?.split(',').next());
@@ -91,7 +92,8 @@ pub fn has_threads(pid_and_start_time: &str) -> bool {
     !stat.is_zombie || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1)
 }
 
-/// Fails if a process of this host has the file open, under whatever name, or if any host has locked it, as QEMU does.
+/// Fails if a file is in use: a process of this host has it open under any name, or a process of any host has locked
+/// it. QEMU locks the disk files that it uses.
 pub fn require_unused(path: &str) -> HostResult {
     let target = with_path_context(path, fs::metadata(path))?;
     for process in with_path_context("/proc", fs::read_dir("/proc"))?.flatten() {
@@ -101,7 +103,7 @@ pub fn require_unused(path: &str) -> HostResult {
             return Err(HostError::InUse { path: path.to_owned(), program: program.trim().to_owned(), pid });
         }
     }
-    // A device is not opened, because DRBD could promote it then.
+    // Check the lock only for a regular file: opening a DRBD device could promote it automatically.
     if target.is_file() && is_locked(&with_path_context(path, fs::File::open(path))?) {
         return Err(HostError::Locked { path: path.to_owned() });
     }

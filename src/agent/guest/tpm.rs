@@ -1,8 +1,8 @@
 //! Keeps the state of an emulated TPM. It holds the keys of encrypted disks, and libvirt deletes it when a transient
 //! domain ends, unless the domain says `persistent_state`.
 
-/// Where the `<backend` of an emulated TPM without `persistent_state` ends in the XML of a domain. None: the domain has
-/// no such TPM.
+/// Finds an emulated TPM without `persistent_state` in a domain's XML. Returns the byte offset right after its
+/// `<backend`, where the attribute can be inserted.
 fn unprotected_backend_offset(xml: &str) -> Option<usize> {
     let document = roxmltree::Document::parse(xml).ok()?;
     let backend = document.descendants().find(is_unprotected_backend)?;
@@ -21,7 +21,7 @@ pub(super) fn is_unprotected(xml: &str) -> bool {
     unprotected_backend_offset(xml).is_some()
 }
 
-/// The same domain with a TPM whose state lasts. None: it needs no change.
+/// Adds `persistent_state='yes'` to the emulated TPM in a domain's XML. Returns None if no TPM lacks the attribute.
 pub(super) fn with_persistent_state(xml: &str) -> Option<String> {
     let (before, after) = xml.split_at(unprotected_backend_offset(xml)?);
     Some(format!("{before} persistent_state='yes'{after}"))

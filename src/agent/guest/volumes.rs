@@ -1,7 +1,9 @@
-//! The storage of disks: files, logical volumes and Ceph images. Each has a marker with the cluster's id and its stage.
+//! The storage of guest disks: files, logical volumes and Ceph images. hafen stores a marker with each volume. The
+//! marker holds the cluster's id and says how far the volume's creation has got.
 
 use super::{
-    HostError, HostResult, LocalHost, processes, query, query_json, read_if_exists, remove_if_exists, with_path_context,
+    HostError, HostResult, LocalGuestHost, processes, query, query_json, read_if_exists, remove_if_exists,
+    with_path_context,
 };
 use crate::files::none_if_missing;
 use hafen_fs::FileMode;
@@ -22,7 +24,7 @@ pub(super) trait VolumeStorage {
     fn remove(&self) -> HostResult;
 }
 
-impl LocalHost {
+impl LocalGuestHost {
     pub(super) fn storage<'a>(&'a self, volume: &'a GuestVolume) -> HostResult<Box<dyn VolumeStorage + 'a>> {
         let source = volume.record.place.source_path(&volume.id);
         Ok(match &volume.record.place {
@@ -33,7 +35,8 @@ impl LocalHost {
         })
     }
 
-    /// The text that is stored with a volume to mark it as this cluster's.
+    /// The marker that is stored with a volume. It says that this cluster owns the volume, and how far its creation has
+    /// got.
     fn stage_marker(&self, stage: VolumeStage) -> String {
         let stage_name = match stage {
             VolumeStage::Allocated => "begun",
@@ -68,7 +71,7 @@ pub(super) fn is_same_file(a: &str, b: &str) -> bool {
 }
 
 struct FileStorage<'a> {
-    host: &'a LocalHost,
+    host: &'a LocalGuestHost,
     volume: &'a GuestVolume,
     path: String,
 }
@@ -125,7 +128,7 @@ impl VolumeStorage for FileStorage<'_> {
 
     fn remove(&self) -> HostResult {
         // The file belongs to hafen only if it is marked as complete.
-        if self.find()?.is_some_and(|existing| existing.stage == Some(VolumeStage::Ready)) {
+        if self.find()?.is_some_and(|existing_volume| existing_volume.stage == Some(VolumeStage::Ready)) {
             processes::require_unused(&self.path)?;
             remove_if_exists(&self.path)?;
         }
@@ -136,13 +139,13 @@ impl VolumeStorage for FileStorage<'_> {
 }
 
 struct LvmStorage<'a> {
-    host: &'a LocalHost,
+    host: &'a LocalGuestHost,
     volume: &'a GuestVolume,
     volume_group: &'a str,
 }
 
 /// The logical volume of a disk, as `GROUP/NAME`. Activates it, because a host may not do that when it boots.
-pub fn activate_volume(host: &LocalHost, volume: &GuestVolume, volume_group: &str) -> HostResult<String> {
+pub fn activate_volume(host: &LocalGuestHost, volume: &GuestVolume, volume_group: &str) -> HostResult<String> {
     let name = LvmStorage { host, volume, volume_group }.full_name();
     if !Path::new("/dev").join(&name).exists() {
         host.run_journalled(&["lvchange", "--activate", "y", &name])?;
@@ -155,7 +158,8 @@ impl LvmStorage<'_> {
         format!("{}/hafen-{}", self.volume_group, self.volume.id)
     }
 
-    /// DRBD keeps one bit for each 4 KiB at the end of the volume, and some tables.
+    /// The space in MiB that DRBD's metadata takes at the end of the volume: one bit for each 4 KiB of data, plus some
+    /// tables. Zero for a disk without DRBD.
     fn drbd_metadata_mib(&self, size: SizeMib) -> u64 {
         if self.volume.record.place.is_drbd_pair() { size.0 / 32_000 + 2 } else { 0 }
     }
@@ -224,8 +228,8 @@ impl VolumeStorage for LvmStorage<'_> {
 }
 
 struct RbdStorage<'a> {
-    host: &'a LocalHost,
-    /// `POOL/IMAGE`.
+    host: &'a LocalGuestHost,
+    /// The name of the Ceph image, as `POOL/IMAGE`.
     image: String,
 }
 

@@ -1,13 +1,13 @@
 //! Why a request to a BMC failed. The messages appear in the fencing attempt and in `hafen status`.
 
-use super::{MAX_REDIRECTS, Power, system_id};
+use super::{MAX_REDIRECTS, PowerState, system_id};
 use reqwest::StatusCode;
 use std::fmt;
 
-/// How many systems an error names.
+/// The most system ids that an error message lists.
 const MAX_NAMED_SYSTEMS: usize = 8;
 
-/// The variants say what the caller does next.
+/// Why a Redfish request failed. The variant tells the caller whether a retry can help.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RedfishError {
     /// The time-out of the whole request has passed.
@@ -19,7 +19,7 @@ pub(super) enum RedfishError {
     Transient(#[from] TransientError),
 }
 
-/// The BMC would give the same answer again.
+/// An error that a retry cannot fix, because the BMC would give the same answer again.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PermanentError {
     #[error("401: the BMC refuses the user name or the password of `{user}`{message}")]
@@ -59,12 +59,12 @@ pub(super) enum PermanentError {
     #[error("system `{path}` offers no way to change its power")]
     NoResetAction { path: String },
     #[error("system `{path}` cannot do `{}`, only {}", power.reset_type(), allowed.join(", "))]
-    ResetTypeNotAllowed { path: String, power: Power, allowed: Vec<String> },
+    ResetTypeNotAllowed { path: String, power: PowerState, allowed: Vec<String> },
     #[error("`{}` was refused, and the system reads `{state}`: {cause}", power.reset_type())]
-    ResetRefused { power: Power, state: String, cause: Box<PermanentError> },
+    ResetRefused { power: PowerState, state: String, cause: Box<PermanentError> },
 }
 
-/// Another attempt may succeed: there was no connection, or the BMC was busy.
+/// An error after which a retry may succeed: there was no connection, or the BMC was busy.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum TransientError {
     #[error("{authority} does not answer")]
@@ -76,7 +76,7 @@ pub(super) enum TransientError {
     #[error("system `{path}` does not say whether it is on")]
     NoPowerState { path: String },
     #[error("`{}` was accepted, but the system does not read `{}`", .0.reset_type(), .0.power_state())]
-    ResetHadNoEffect(Power),
+    ResetHadNoEffect(PowerState),
 }
 
 /// An HTTP status that is not a success.
@@ -136,6 +136,6 @@ fn list_ids(system_paths: &[String]) -> String {
     let ids: Vec<&str> = system_paths.iter().take(MAX_NAMED_SYSTEMS).map(|path| system_id(path)).collect();
     match system_paths.len() - ids.len() {
         0 => ids.join(", "),
-        omitted => format!("{} and {omitted} more", ids.join(", ")),
+        omitted_count => format!("{} and {omitted_count} more", ids.join(", ")),
     }
 }

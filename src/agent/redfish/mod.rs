@@ -29,21 +29,21 @@ use std::time::{Duration, Instant};
 pub(super) const AGENT_NAME: &str = "redfish";
 /// Pause between two readings while the power changes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// If a change shows no effect for this long, it is requested again, as often as the device's `retries` allow. Some
-/// BMCs take ten seconds.
+/// How long hafen waits for the power state to change after a reset request. It then sends the request again, as often
+/// as the device's `retries` allow. Some BMCs take ten seconds.
 const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Pause between a failed request and the next.
 const RETRY_PAUSE: Duration = Duration::from_millis(500);
 /// Time-out of one request. BMCs answer within seconds; after a longer silence a new connection is better.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-/// The longest answer that is read. A system resource has a few KiB, and so has the list of systems.
+/// The largest HTTP response body that is read. A Redfish system or the list of systems has only a few KiB.
 const MAX_BODY_BYTES: usize = 1 << 20;
 /// How many characters of a BMC's error message are kept.
 const MAX_ERROR_CHARS: usize = 200;
 /// How many redirects one request follows. BMCs send one for HTTPS, and one for a trailing slash.
 const MAX_REDIRECTS: usize = 5;
 
-/// Carries out the request within its time-out. Also returns a log for the output, with one line per HTTP request.
+/// Carries out a fencing request within its time-out. Returns the result, and a log with one line per HTTP request.
 pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets) -> (FenceReading, String) {
     let redacted_values = values_to_redact(secrets);
     let mut bmc = match BmcClient::new(&request.device, &request.target, secrets, Instant::now() + request.timeout) {
@@ -51,8 +51,8 @@ pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets)
         Err(error) => return (FenceReading::Failed(error.to_string()), String::new()),
     };
     let reading = match request.action {
-        FenceAgentAction::Off => bmc.switch_power(Power::Off).await,
-        FenceAgentAction::On => bmc.switch_power(Power::On).await,
+        FenceAgentAction::Off => bmc.switch_power(PowerState::Off).await,
+        FenceAgentAction::On => bmc.switch_power(PowerState::On).await,
         FenceAgentAction::Status => bmc.read_power().await,
         FenceAgentAction::Monitor => bmc.read_power().await.map(|_| FenceReading::Done),
     };
@@ -65,12 +65,12 @@ pub(super) async fn run(request: &FenceAgentRequest, secrets: &DecryptedSecrets)
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Power {
+enum PowerState {
     On,
     Off,
 }
 
-impl Power {
+impl PowerState {
     /// The value of `ResetType` that requests this state.
     fn reset_type(self) -> &'static str {
         match self {
@@ -78,7 +78,7 @@ impl Power {
             Self::Off => "ForceOff",
         }
     }
-    /// The value of `PowerState` in this state.
+    /// The value that the Redfish property `PowerState` has in this state.
     fn power_state(self) -> &'static str {
         match self {
             Self::On => "On",
@@ -94,7 +94,7 @@ impl Power {
     }
 }
 
-/// The HTTP requests for one [`FenceAgentRequest`].
+/// An HTTP client for one BMC. It exists for the duration of one [`FenceAgentRequest`].
 struct BmcClient {
     client: Client,
     base_url: Url,
@@ -111,7 +111,7 @@ struct RedfishSystem {
     path: String,
     name: Option<String>,
     power_state: String,
-    /// The path to which a change of power is sent.
+    /// The URL path of the system's `ComputerSystem.Reset` action, which changes the power state.
     reset_path: Option<String>,
     /// The allowed values of `ResetType`. Empty if the BMC does not list them.
     allowed_reset_types: Vec<String>,
@@ -141,8 +141,8 @@ impl BmcClient {
 
     async fn read_power(&mut self) -> Result<FenceReading, RedfishError> {
         let system = self.find_system().await?;
-        // All other states count as on: a machine that is going off may still write.
-        Ok(if system.power_state == Power::Off.power_state() {
+        // Every state but `Off` counts as on: a machine that is still powering off may write to its disks.
+        Ok(if system.power_state == PowerState::Off.power_state() {
             FenceReading::PoweredOff
         } else {
             FenceReading::PoweredOn
@@ -150,7 +150,7 @@ impl BmcClient {
     }
 
     /// Changes the power state, and tries again after transient errors.
-    async fn switch_power(&mut self, power: Power) -> Result<FenceReading, RedfishError> {
+    async fn switch_power(&mut self, power: PowerState) -> Result<FenceReading, RedfishError> {
         let mut retries_left = self.retries;
         loop {
             match self.try_switch_power(power).await {
@@ -164,7 +164,7 @@ impl BmcClient {
 
     /// Sends one request for a change of power, and reads the state until it has changed or [`POWER_CHANGE_TIMEOUT`]
     /// has passed.
-    async fn try_switch_power(&mut self, power: Power) -> Result<(), RedfishError> {
+    async fn try_switch_power(&mut self, power: PowerState) -> Result<(), RedfishError> {
         let RedfishSystem { path, reset_path, allowed_reset_types: allowed, .. } = self.find_system().await?;
         let Some(reset_path) = reset_path else { return Err(PermanentError::NoResetAction { path }.into()) };
         if !allowed.is_empty() && !allowed.iter().any(|reset_type| reset_type == power.reset_type()) {
@@ -194,7 +194,8 @@ impl BmcClient {
         }
     }
 
-    /// Finds the target's system by its path, id or name. Without any of these, the BMC must have only one system.
+    /// Finds the Redfish system of the node to fence, by its configured path, id or name. If none is configured, the
+    /// BMC must have exactly one system.
     async fn find_system(&mut self) -> Result<RedfishSystem, RedfishError> {
         let Some(selector) = self.system_selector.clone() else {
             let system_paths = self.list_systems().await?;
@@ -216,17 +217,17 @@ impl BmcClient {
 
     /// Finds a system by its `Name`, which is what people see. Fails if several systems have this name.
     async fn find_by_name(&mut self, system_paths: Vec<String>, name: String) -> Result<RedfishSystem, RedfishError> {
-        let mut matches = Vec::new();
+        let mut matching_systems = Vec::new();
         for path in &system_paths {
             let system = self.read_system(path).await?;
             if system.name.as_ref() == Some(&name) {
-                matches.push(system);
+                matching_systems.push(system);
             }
         }
-        if matches.len() > 1 {
+        if matching_systems.len() > 1 {
             return Err(PermanentError::AmbiguousName { name }.into());
         }
-        Ok(matches.pop().ok_or(PermanentError::NoSystemNamed { name, system_paths })?)
+        Ok(matching_systems.pop().ok_or(PermanentError::NoSystemNamed { name, system_paths })?)
     }
 
     /// The paths of all systems of the BMC.
@@ -280,7 +281,8 @@ impl BmcClient {
         })
     }
 
-    /// Sends a request, and again to where the BMC redirects it. reqwest would turn a POST into a GET on the way.
+    /// Sends a request, and follows the BMC's redirects. reqwest is not allowed to follow them, because it would turn a
+    /// POST into a GET.
     async fn send_following_redirects(
         &mut self,
         mut method: Method,
@@ -363,7 +365,7 @@ impl DeviceParams<'_> {
     }
 }
 
-/// Whether the same request may get another status later.
+/// Whether an HTTP status is a temporary error, so that a retry may succeed.
 fn is_transient(status: StatusCode) -> bool {
     status.is_server_error()
         || matches!(
@@ -391,7 +393,7 @@ async fn send_and_read(request: reqwest::RequestBuilder) -> Result<BmcResponse, 
         let remaining_capacity = MAX_BODY_BYTES - body.len();
         body.extend_from_slice(&chunk[..chunk.len().min(remaining_capacity)]);
         if chunk.len() > remaining_capacity {
-            // A cut answer is not valid JSON, so it is treated like an answer without content.
+            // A truncated body is not valid JSON, so the caller treats it like an empty body.
             break;
         }
     }
@@ -419,9 +421,9 @@ fn base_url(url: Option<&str>, ip: Option<&str>, port: Option<&str>) -> Result<U
         }
         (None, None) => return Err(ConfigError::NoAddress),
     };
-    let parsed = Url::parse(&text).map_err(|cause| ConfigError::InvalidUrl { url: text.clone(), cause })?;
-    match parsed.scheme() {
-        "https" | "http" if parsed.has_host() => Ok(parsed),
+    let parsed_url = Url::parse(&text).map_err(|cause| ConfigError::InvalidUrl { url: text.clone(), cause })?;
+    match parsed_url.scheme() {
+        "https" | "http" if parsed_url.has_host() => Ok(parsed_url),
         _ => Err(ConfigError::NotHttp { url: text }),
     }
 }

@@ -20,7 +20,7 @@ use std::time::Duration;
 /// is used up.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Creates a client. Reads the file `ca` now.
+/// Creates the HTTP client for a BMC. `ca` is the path of a PEM file with trusted certificates, which is read at once.
 pub(crate) fn build_client(ca: Option<&str>, insecure: bool) -> Result<Client, ConfigError> {
     // reqwest's own verifier uses the default provider of the process. Installing it twice is harmless.
     let _ = rustls::crypto::ring::default_provider().install_default();
@@ -45,8 +45,8 @@ pub(crate) fn is_untrusted_certificate(error: &reqwest::Error) -> bool {
     matches!(tls_error(error), Some(rustls::Error::InvalidCertificate(_)))
 }
 
-/// Whether the error means that both sides have no cipher or version in common. rustls has neither CBC nor the key
-/// exchange by RSA.
+/// Whether the error means that hafen and the BMC have no cipher suite or TLS version in common. rustls supports
+/// neither CBC ciphers nor RSA key exchange.
 pub(crate) fn is_cipher_mismatch(error: &reqwest::Error) -> bool {
     use rustls::AlertDescription::{HandshakeFailure, InsufficientSecurity, ProtocolVersion};
     use rustls::Error::{AlertReceived, PeerIncompatible};

@@ -3,7 +3,7 @@
 use super::locks::spawn_blocking_with_lock;
 use super::{ActionResult, AgentRunner, RunnerInner};
 use crate::command::{self, CommandFailure};
-use crate::files::LocalMachine;
+use crate::files::LocalFileHost;
 use hafen_files::{
     FileError, FileJobResult, FileResult, FileSetProblem, InstalledFiles, Installer, Job, check_file_sets,
 };
@@ -14,7 +14,8 @@ use hafen_model::{
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time-out of a job, including all of its checks. After that the node continues with its other sets.
+/// The time-out for updating one file set, including its check commands. After it, the node continues with its other
+/// file sets.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
@@ -22,7 +23,8 @@ const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 struct FileWorkTimedOut;
 
 impl AgentRunner {
-    /// The sets that earlier daemons have left on this node. Call it before the first job.
+    /// Loads the records of file sets from disk, and returns their ids. Call it at startup, before
+    /// [`Self::run_file_job`].
     pub fn load_file_sets(&self) -> Vec<FileSetId> {
         self.inner.machine.store.load()
     }
@@ -33,7 +35,8 @@ impl AgentRunner {
         result.unwrap_or_else(|error| FileJobResult::failed(&error))
     }
 
-    /// Renders and checks sets, and changes nothing. None: `timeout` passed before any problem was found.
+    /// Renders and checks file sets without installing them, and returns their problems. Returns None if the result is
+    /// unknown, because `timeout` passed before any problem was found.
     pub async fn check_file_sets(
         &self,
         file_sets: Arc<FileSets>,
@@ -53,25 +56,26 @@ impl AgentRunner {
         Some(problems)
     }
 
-    /// Runs a `promoteIf` command, and returns whether it allows the promotion. None: it could not be run.
+    /// Runs a `promoteIf` command, and returns whether it allows the promotion. Returns None if the command could not
+    /// be run.
     pub async fn run_promote_if(&self, resource: &ResourceId, command: &[String], timeout: Duration) -> Option<bool> {
-        let finished = command::run(command::program(command, timeout)).await;
-        if finished.status == ExecStatus::Exited(0) {
+        let program_result = command::run(command::program(command, timeout)).await;
+        if program_result.status == ExecStatus::Exited(0) {
             return Some(true);
         }
-        let failure = CommandFailure::new(finished.status, &self.inner.redact(resource, finished.output));
+        let failure = CommandFailure::new(program_result.status, &self.inner.redact(resource, program_result.output));
         tracing::info!(%resource, why = failure.to_string(), "promoteIf says no");
-        if finished.status == ExecStatus::NotRun { None } else { Some(false) }
+        if program_result.status == ExecStatus::NotRun { None } else { Some(false) }
     }
 }
 
 impl RunnerInner {
-    /// Runs work on a set on a thread that may block, after all earlier work on that set has ended.
+    /// Runs `work` on a blocking thread, after all earlier work on the same file set has ended.
     async fn run_file_work<T: Send + 'static>(
         &self,
         file_set: &FileSetId,
         timeout: Duration,
-        work: impl FnOnce(&mut LocalMachine) -> FileResult<T> + Send + 'static,
+        work: impl FnOnce(&mut LocalFileHost) -> FileResult<T> + Send + 'static,
     ) -> FileResult<T> {
         let mut machine = self.machine.clone();
         let locked_work = async {
@@ -85,11 +89,11 @@ impl RunnerInner {
         }
     }
 
-    /// Runs work on the files of the resource that an action is about.
+    /// Runs `work` with an [`Installer`] for the file set of the request's resource.
     async fn with_installer<T: Send + 'static>(
         &self,
         request: &AgentRequest,
-        work: impl FnOnce(Installer<'_, LocalMachine>) -> FileResult<T> + Send + 'static,
+        work: impl FnOnce(Installer<'_, LocalFileHost>) -> FileResult<T> + Send + 'static,
     ) -> FileResult<T> {
         let file_set = FileSetId::from(&request.instance.resource);
         self.run_file_work(&file_set.clone(), request.timeout, move |machine| work(Installer::open(machine, file_set)?))
@@ -101,7 +105,8 @@ impl RunnerInner {
         self.machine.store.records(&resource.into()).unwrap_or_default().ledger.redact(output)
     }
 
-    /// Installs the files and runs the action. If it fails with new files, it is repeated with the previous ones.
+    /// Installs the resource's files and runs the action. If the action fails with new files, it is repeated with the
+    /// previous version of the files.
     pub(super) async fn run_with_files(&self, request: &AgentRequest, files: &ActionFiles) -> AgentOutcome {
         let started_at = Instant::now();
         let result = self.run_with_newest_files(request, files).await;
@@ -110,9 +115,10 @@ impl RunnerInner {
     }
 
     async fn run_with_newest_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
-        let installed = match self.install_files(request, files).await {
-            Ok(installed) => installed,
-            // A failed change of role ends in a stop, which needs no files.
+        let installed_files = match self.install_files(request, files).await {
+            Ok(installed_files) => installed_files,
+            // Report a failure instead of "not run". The cluster answers a failed promote or demote with a stop, and a
+            // stop needs no files.
             Err(error) if matches!(request.kind, ActionKind::Promote | ActionKind::Demote) => {
                 return ActionResult::failed(error);
             }
@@ -125,7 +131,7 @@ impl RunnerInner {
         }
         let outcome = self.run(request.clone()).await;
         if outcome.succeeded(request.kind) {
-            return self.confirm_files(request, installed, files.role, outcome).await;
+            return self.confirm_files(request, installed_files, files.role, outcome).await;
         }
         if self.try_fall_back(request, files, &outcome).await {
             return self.run_with_previous_files(request, files).await;
@@ -133,17 +139,19 @@ impl RunnerInner {
         ActionResult::new(outcome.status, outcome.output)
     }
 
-    /// The second attempt of an action. It never reports "not run", because the first attempt has run.
+    /// Repeats a failed action with the previous version of the files. It never reports "not run", because the first
+    /// attempt has run.
     async fn run_with_previous_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
-        let installed = match self.install_files(request, files).await {
-            Ok(installed) => installed,
+        let installed_files = match self.install_files(request, files).await {
+            Ok(installed_files) => installed_files,
             Err(error) => return ActionResult::failed(error),
         };
         let outcome = self.run(request.clone()).await;
         if outcome.succeeded(request.kind) {
-            return self.confirm_files(request, installed, files.role, outcome).await;
+            return self.confirm_files(request, installed_files, files.role, outcome).await;
         }
-        // There is no third attempt. This only records that the new files were not the cause.
+        // The action fails with the previous files too, and there is no third attempt. This call only records that the
+        // new files were not the cause.
         self.try_fall_back(request, files, &outcome).await;
         let status = if outcome.status == ExecStatus::NotRun { ExecStatus::Failed } else { outcome.status };
         ActionResult::new(status, outcome.output)
@@ -159,11 +167,11 @@ impl RunnerInner {
     async fn confirm_files(
         &self,
         request: &AgentRequest,
-        installed: InstalledFiles,
+        installed_files: InstalledFiles,
         role: Role,
         outcome: AgentOutcome,
     ) -> ActionResult {
-        match self.with_installer(request, move |mut installer| installer.confirm_loaded(installed, role)).await {
+        match self.with_installer(request, move |mut installer| installer.confirm_loaded(installed_files, role)).await {
             Ok(()) => ActionResult::new(outcome.status, outcome.output),
             Err(error) => ActionResult::failed(error),
         }
@@ -186,7 +194,7 @@ impl RunnerInner {
         self.with_installer(request, move |mut installer| installer.fall_back(&reason)).await.unwrap_or(false)
     }
 
-    /// Stops the instance that a request is about.
+    /// Runs a stop action for the instance of `request`, without installing files.
     async fn stop(&self, request: &AgentRequest) -> AgentOutcome {
         let stop_operation = request.definition.resource.operations.get(&hafen_model::OpName::Stop);
         let timeout = stop_operation.map_or(request.timeout, |operation| operation.timeout);
@@ -195,7 +203,7 @@ impl RunnerInner {
 
     /// Runs the `rejoin` command of a service, while the service is stopped.
     async fn rejoin(&self, request: &AgentRequest, command: &[String]) -> Result<(), ActionResult> {
-        // An earlier daemon may have started the service already.
+        // An earlier run of the daemon may have started the service already.
         let mut outcome = self.stop(request).await;
         if outcome.succeeded(ActionKind::Stop) {
             // With an `onChange` command, `run` runs that command instead of the agent.
@@ -210,7 +218,7 @@ impl RunnerInner {
         Err(ActionResult::new(outcome.status, format!("{}\n`rejoin` fails: {failure}", outcome.output)))
     }
 
-    /// The result of a monitor that has found a unit with roles running.
+    /// The monitor result for a running systemd unit of a promotable clone. The exit code says whether it is promoted.
     pub(super) async fn unit_role_result(&self, resource: &ResourceId, unit: &str, output: String) -> ActionResult {
         match self.is_unit_promoted(resource, unit).await {
             // OCF 1.1, exit status 8: running in the promoted role.
@@ -220,8 +228,8 @@ impl RunnerInner {
         }
     }
 
-    /// A unit is promoted only in the invocation that loaded the promoted files: an upgrade of its package may have
-    /// restarted it as a secondary since.
+    /// Whether a systemd unit runs in the promoted role. It does only if it was not restarted since its promotion, so
+    /// its `InvocationID` must be unchanged. A package upgrade, for example, may have restarted it as a secondary.
     async fn is_unit_promoted(&self, resource: &ResourceId, unit: &str) -> FileResult<bool> {
         let records = self.machine.store.records(&resource.into()).map_err(FileError::host)?;
         let Some(promoted_invocation) = records.progress.promoted_invocation else { return Ok(false) };

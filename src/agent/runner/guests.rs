@@ -2,21 +2,22 @@
 
 use super::locks::{KeyedLocks, spawn_blocking_with_lock};
 use super::{ActionResult, AgentRunner, RunnerInner};
-use crate::death_watch::ProcessDeath;
-use crate::guest::{FENCE_PEER_HANDLER, IMAGE_TIMEOUT, LocalHost, processes};
+use crate::exit_watcher::ProcessDeath;
+use crate::guest::{FENCE_PEER_HANDLER, IMAGE_TIMEOUT, LocalGuestHost, processes};
 use crate::process::pidfd_open;
 use hafen_guest::{GuestClusterView, GuestError, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
 use hafen_model::{ActionKind, AgentRequest, ExecStatus, InstanceId, ResourceId};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-/// An action ends by itself soon after its time-out. If it has not after this much more, it hangs in the kernel.
+/// Extra time on top of the time-out of a guest action. The action enforces its time-out itself. If it still runs after
+/// this extra time, it hangs in the kernel.
 const TIMEOUT_GRACE: Duration = Duration::from_secs(120);
 /// A host that shuts down waits this long for each guest's DRBD replicas to go down.
-const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+const DRBD_DOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Default)]
-pub(super) struct GuestHosting {
+pub(super) struct GuestRunnerState {
     cluster: OnceLock<AttachedCluster>,
     locks: KeyedLocks<ResourceId>,
 }
@@ -44,7 +45,7 @@ impl From<GuestRunError> for GuestError {
 }
 
 impl AgentRunner {
-    /// Call it once, before any operation on a guest.
+    /// Gives the runner access to the cluster's state. Call it once, before any operation on a guest.
     pub fn attach_cluster(&self, cluster: Arc<dyn GuestClusterView + Send + Sync>, cluster_id: String) {
         self.inner.guests.cluster.get_or_init(|| AttachedCluster { view: cluster, id: cluster_id });
     }
@@ -54,15 +55,15 @@ impl AgentRunner {
         self.inner.run_guest_work(guest, None, |work| work.reconcile()).await.unwrap_or(Some(TIMEOUT_GRACE))
     }
 
-    /// Answers a request of another node.
+    /// Answers another node's request about a guest, such as the request to prepare for an incoming migration.
     pub async fn answer_guest_question(&self, guest: &ResourceId, question: GuestPeerRequest) -> GuestPeerResponse {
         self.inner.run_guest_work(guest, None, move |work| work.answer(&question)).await.map_err(GuestError::from)?
     }
 
-    /// Takes this node's replicas of a guest's disks down.
+    /// Takes down this node's DRBD resources for the disks of a guest.
     pub async fn leave_drbd_pairs(&self, guest: &ResourceId) -> GuestResult {
-        let take_down = self.inner.run_guest_work(guest, None, |work| work.take_down_pairs());
-        match tokio::time::timeout(LEAVE_TIMEOUT, take_down).await {
+        let take_down_future = self.inner.run_guest_work(guest, None, |work| work.take_down_pairs());
+        match tokio::time::timeout(DRBD_DOWN_TIMEOUT, take_down_future).await {
             Ok(result) => result?,
             Err(_) => Err(GuestRunError::TimedOut.into()),
         }
@@ -70,7 +71,8 @@ impl AgentRunner {
 }
 
 impl RunnerInner {
-    /// Runs an operation on a guest on a thread that may block. `request` is the action, if the operation is one.
+    /// Runs `work` for a guest on a blocking thread. `request` is the action that the work carries out. It is None for
+    /// other work, such as reconciliation.
     async fn run_guest_work<T: Send + 'static>(
         &self,
         guest: &ResourceId,
@@ -91,9 +93,9 @@ impl RunnerInner {
         Ok(task.await?)
     }
 
-    fn local_host(&self, cluster: &AttachedCluster, guest: &ResourceId) -> LocalHost {
+    fn local_host(&self, cluster: &AttachedCluster, guest: &ResourceId) -> LocalGuestHost {
         let handler = self.config.shim_dir.join(FENCE_PEER_HANDLER);
-        LocalHost {
+        LocalGuestHost {
             instance: InstanceId::plain(guest.clone()),
             cluster: Arc::clone(&cluster.view),
             cluster_id: cluster.id.clone(),
@@ -120,7 +122,8 @@ impl RunnerInner {
         }
     }
 
-    /// Whether a start may have to fetch or write an image, which its time-out does not count.
+    /// Whether starting a guest may have to download or write a disk image. The start's own time-out does not cover
+    /// that.
     fn needs_images(&self, name: &ResourceId) -> bool {
         let Some(cluster) = self.guests.cluster.get() else { return false };
         let state = cluster.view.state();
@@ -128,14 +131,14 @@ impl RunnerInner {
             || state.effective_guest(name).is_some_and(|guest| !guest.cdroms.is_empty())
     }
 
-    /// Sends a [`ProcessDeath`] when the guest's QEMU ends, or at once if it has none.
+    /// Sends a [`ProcessDeath`] when the guest's QEMU process exits, or at once if there is no such process.
     pub(super) fn watch_guest(&self, instance: &InstanceId) {
         let Some(cluster) = self.guests.cluster.get() else { return };
         let Some(guest) = cluster.view.state().effective_guest(&instance.resource).cloned() else { return };
         let death = ProcessDeath { instance: instance.clone(), description: "its QEMU has ended".into() };
-        self.watches.watch_with(instance, |deaths| async move {
-            let search = tokio::task::spawn_blocking(move || processes::qemu_with_uuid(&guest.uuid));
-            if let Ok(Ok(qemu_processes)) = search.await
+        self.exit_watchers.watch_with(instance, |deaths| async move {
+            let search_task = tokio::task::spawn_blocking(move || processes::qemu_with_uuid(&guest.uuid));
+            if let Ok(Ok(qemu_processes)) = search_task.await
                 && let Some(pidfd) = qemu_processes.iter().find_map(|qemu| pidfd_open(qemu.pid).ok())
             {
                 drop(pidfd.readable().await);

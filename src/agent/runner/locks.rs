@@ -1,4 +1,4 @@
-//! Serializes the blocking work on one guest or one set of files.
+//! Locks that allow only one blocking operation at a time on each guest or file set.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -24,8 +24,8 @@ impl<K: Ord + Clone> KeyedLocks<K> {
     }
 }
 
-/// Runs work on a thread that may block. The thread holds the lock, so work that hangs in the kernel keeps later work
-/// from starting, even after its caller has timed out.
+/// Runs `work` on a blocking thread, which holds `guard` until the work ends. If the work hangs in the kernel, later
+/// work cannot start, even after the caller has timed out.
 pub(super) async fn spawn_blocking_with_lock<T: Send + 'static>(
     guard: Option<OwnedMutexGuard<()>>,
     work: impl FnOnce() -> T + Send + 'static,

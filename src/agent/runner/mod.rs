@@ -16,15 +16,15 @@ use super::catalogue::Catalogue;
 use super::cgroup::Cgroups;
 use super::command;
 use super::fence::{self, FenceAgentRequest, FenceReport};
-use super::files::{FileSetStore, LocalMachine};
-use super::journal::{InterruptedOp, InterruptedOpFate, Journal, JournalledOp, OperationJournal, ProcessInfo};
+use super::files::{FileSetStore, LocalFileHost};
+use super::journal::{InterruptedOp, InterruptedOpFate, JournalPolicy, JournalledOp, OperationJournal, ProcessInfo};
 use super::leftovers::LeftoverProcesses;
-use super::ocf::{self, OcfContext};
+use super::ocf::{self, OcfNodeContext};
 use super::presence::AgentPresence;
 use super::process::{self, OutputCapture, Program};
 use super::secrets::{self, DecryptedSecrets, SecretError};
 use super::systemd::{ReloadMethod, Systemd};
-use crate::death_watch::{DeathWatches, ProcessDeath};
+use crate::exit_watcher::{ExitWatchers, ProcessDeath};
 use hafen_model::compat::THIS_NODE;
 use hafen_model::{
     ActionKind, AgentOutcome, AgentRef, AgentRequest, ExecStatus, FileSetId, InstanceId, NodeId, OnChange,
@@ -50,18 +50,20 @@ pub struct RunnerConfig {
     /// (`HA_RSCTMP`).
     pub run_dir: PathBuf,
     pub ocf_root: PathBuf,
-    /// The first directory in the agents' search path; see [`install_shims`](super::install_shims).
+    /// The directory with hafen's replacements for Pacemaker's tools. It comes first in the agents' `PATH`; see
+    /// [`install_shims`](super::install_shims).
     pub shim_dir: PathBuf,
-    /// The daemon's socket, which the shims use.
+    /// The daemon's Unix socket. hafen's replacements for Pacemaker's tools send their requests to it.
     pub socket: PathBuf,
     pub node: NodeId,
-    /// The directory in cgroup v2 that holds one cgroup per instance. None: `hafen/KEY` at the root of the mount.
+    /// The cgroup v2 directory that holds one cgroup per instance. None selects the default: `hafen/HASH` below the
+    /// mount point, where HASH is derived from `data_dir`.
     pub cgroup_dir: Option<PathBuf>,
-    /// Set for every OCF agent. These variables override all others.
+    /// Additional environment variables for every OCF agent. They override all others.
     pub extra_env: Vec<(String, String)>,
     /// The directories of fence agents. The first directory that contains the agent is used.
     pub fence_dirs: Vec<PathBuf>,
-    /// The file with this node's keys, which open encrypted secrets.
+    /// The file with this node's age keys, which decrypt secrets.
     pub key_file: PathBuf,
 }
 
@@ -88,7 +90,7 @@ impl RunnerConfig {
     }
 }
 
-/// Runs agents on this node. Clones share one runner.
+/// Runs agents on this node. It is a handle: cloned values share one runner.
 #[derive(Clone)]
 pub struct AgentRunner {
     inner: Arc<RunnerInner>,
@@ -98,14 +100,14 @@ struct RunnerInner {
     config: RunnerConfig,
     cgroups: Cgroups,
     journal: Arc<OperationJournal>,
-    watches: DeathWatches,
+    exit_watchers: ExitWatchers,
     systemd: Arc<Systemd>,
     catalogue: Catalogue,
     leftovers: LeftoverProcesses,
     presence: AgentPresence,
-    machine: LocalMachine,
-    guests: guests::GuestHosting,
-    /// Allows one operation at a time on each set of files.
+    machine: LocalFileHost,
+    guests: guests::GuestRunnerState,
+    /// Allows one operation at a time on each file set.
     file_set_locks: KeyedLocks<FileSetId>,
 }
 
@@ -122,12 +124,12 @@ impl ActionResult {
         Self { status, output, survivors: Vec::new() }
     }
 
-    /// The action failed outside of the agent. OCF 1.1, exit status 1: a generic error.
+    /// The result of an action that failed outside of the agent. It has exit code 1, OCF's generic error.
     fn failed(error: impl std::fmt::Display) -> Self {
         Self::new(ExecStatus::Exited(1), error.to_string())
     }
 
-    /// The action did not begin, for a reason that says nothing about the service.
+    /// The result of an action that did not begin, for a reason that says nothing about the service.
     fn not_run(reason: impl std::fmt::Display) -> Self {
         Self::new(ExecStatus::NotRun, format!("not run: {reason}"))
     }
@@ -137,7 +139,7 @@ impl ActionResult {
 #[derive(Default)]
 struct ActionSecrets {
     decrypted: DecryptedSecrets,
-    /// A line for the output that says which secrets are missing, or empty.
+    /// A line that names the missing secrets, and is put before the agent's output. Empty if none is missing.
     warning: String,
 }
 
@@ -151,8 +153,8 @@ enum ActionSecretsError {
 }
 
 impl AgentRunner {
-    /// `deaths` receives an event when an instance ends by itself. The channel may be bounded: an event waits until
-    /// there is room, and none is lost.
+    /// Creates a runner. `deaths` receives an event when a process of an instance exits unexpectedly. The channel may
+    /// be bounded: an event waits until there is room, and none is lost.
     pub fn new(config: RunnerConfig, deaths: mpsc::Sender<ProcessDeath>) -> Result<Self, AgentError> {
         let scratch_dir = config.scratch_dir();
         fs::create_dir_all(&scratch_dir)
@@ -171,7 +173,7 @@ impl AgentRunner {
         let systemd = Arc::new(Systemd::new());
         let store = Arc::new(FileSetStore::new(&config.data_dir, &config.run_dir));
         let inner = RunnerInner {
-            machine: LocalMachine {
+            machine: LocalFileHost {
                 store,
                 systemd: systemd.clone(),
                 journal: journal.clone(),
@@ -183,7 +185,7 @@ impl AgentRunner {
             presence,
             cgroups: Cgroups::new(config.cgroup_dir.clone(), &config.data_dir),
             journal,
-            watches: DeathWatches::new(deaths),
+            exit_watchers: ExitWatchers::new(deaths),
             systemd,
             catalogue: Catalogue::new(config.ocf_root.clone(), config.fence_dirs.clone()),
             config,
@@ -191,15 +193,15 @@ impl AgentRunner {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// Ends the operations that an earlier daemon left running, and waits for their end. Call it before anything else
-    /// runs.
+    /// Ends the operations that an earlier run of the daemon left running, and waits for their end. Call it before
+    /// anything else runs.
     pub async fn clean_up_interrupted_ops(&self) -> Vec<InterruptedOp> {
         let entries = self.inner.journal.clean_up_interrupted(&self.inner.leftovers).await;
-        let unit_waits = entries.iter().filter_map(|entry| match &entry.op {
+        let pending_job_waits = entries.iter().filter_map(|entry| match &entry.op {
             JournalledOp::Unit { unit, .. } => Some(self.inner.systemd.wait_for_pending_job(unit)),
             JournalledOp::Action { .. } | JournalledOp::Fence { .. } | JournalledOp::Reaction { .. } => None,
         });
-        futures_util::future::join_all(unit_waits).await;
+        futures_util::future::join_all(pending_job_waits).await;
         if let Some(stuck) = entries.iter().find(|entry| entry.fate == InterruptedOpFate::Stuck) {
             tracing::error!(op = ?stuck.op, "an operation of an earlier daemon cannot be ended");
         }
@@ -240,15 +242,15 @@ impl AgentRunner {
         })
     }
 
-    /// Watches a running instance. [`Self::run`] does this after a start. Call it for instances that the daemon adopts
-    /// after a restart.
+    /// Starts watching for the exit of a running instance's processes. [`Self::run`] does this itself after a start.
+    /// Call it for instances that already run when the daemon starts.
     pub async fn watch(&self, instance: &InstanceId, agent: &AgentRef) {
         self.inner.watch(instance, agent);
     }
 
-    /// Ends the watch of an instance.
+    /// Stops watching for the exit of an instance's processes.
     pub async fn unwatch(&self, instance: &InstanceId) {
-        self.inner.watches.unwatch(instance);
+        self.inner.exit_watchers.unwatch(instance);
     }
 
     /// The installed agents and their metadata, which this runner caches.
@@ -261,13 +263,13 @@ impl RunnerInner {
     /// Runs an action without installing files.
     async fn run(&self, request: AgentRequest) -> AgentOutcome {
         let started_at = Instant::now();
-        let was_watched = changes_service(request.kind) && self.watches.unwatch(&request.instance);
+        let was_watched = changes_service(request.kind) && self.exit_watchers.unwatch(&request.instance);
         let agent = &request.definition.resource.agent;
         let mut redacted_values = Vec::new();
         let on_change = request.files.as_ref().and_then(|files| files.on_change.as_ref());
         let result = match (agent, on_change) {
             (_, Some(OnChange::Command(command))) => {
-                self.run_program(&request, Journal::Write, command::program(command, request.timeout)).await
+                self.run_program(&request, JournalPolicy::Write, command::program(command, request.timeout)).await
             }
             _ if agent.is_guest() => self.run_guest_action(&request).await,
             (AgentRef::Ocf { provider, name }, _) => match self.decrypt_secrets(&request).await {
@@ -279,8 +281,8 @@ impl RunnerInner {
                 Err(error) => ActionResult::not_run(error),
             },
             (AgentRef::Systemd { unit }, _) => self.run_unit(&request, unit, on_change).await,
-            // The cluster never grants a claim for such an instance. A probe fails, which means that the state is
-            // unknown.
+            // hafen cannot run agents of this class, and the cluster never grants a claim for such an instance. A probe
+            // fails, which means that the state is unknown.
             (AgentRef::Foreign { class, .. }, _) => {
                 let reason = format!("agents of class `{class}` are planned for, but not run");
                 ActionResult::new(ExecStatus::Failed, reason)
@@ -297,7 +299,8 @@ impl RunnerInner {
         outcome
     }
 
-    /// Notes what an interrupted operation left behind. Before the instance counts as stopped, ends those leftovers.
+    /// Records the processes that an interrupted action has left running. If the action found the instance stopped,
+    /// kills all recorded processes first, and reports a failure if one survives.
     async fn handle_leftovers(
         &self,
         request: &AgentRequest,
@@ -306,7 +309,8 @@ impl RunnerInner {
     ) -> (ExecStatus, String) {
         let ActionResult { status, output, survivors } = result;
         if !changes_service(request.kind) {
-            // A probe, monitor or notification changes nothing, so its leftovers can be killed at once.
+            // A probe, monitor or notification starts no service, so processes that outlived its time-out can be killed
+            // at once.
             for survivor in &survivors {
                 survivor.kill(Signal::SIGKILL);
             }
@@ -323,7 +327,7 @@ impl RunnerInner {
         }
         let cgroup_dir = match agent {
             AgentRef::Systemd { unit } => self.systemd.cgroup_of(unit).await,
-            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => self.cgroups.top_dir(&request.instance),
+            AgentRef::Ocf { .. } | AgentRef::Foreign { .. } => self.cgroups.instance_cgroup_dir(&request.instance),
         };
         match self.leftovers.terminate(&request.instance, cgroup_dir.as_deref()).await {
             Ok(()) => (status, output),
@@ -333,9 +337,9 @@ impl RunnerInner {
 
     /// Decrypts the secrets of the agent.
     ///
-    /// A probe and a stop run without the missing secrets, and most agents need no password for them. Otherwise a stop
-    /// would fail before it was tried, which leads to fencing, and a node without the service's key could not report
-    /// that the service does not run there.
+    /// A probe and a stop run even if secrets are missing, because most agents need no password for them. Otherwise a
+    /// stop would fail without being tried, which leads to fencing. Also, a node without the service's key could not
+    /// report that the service does not run there.
     async fn decrypt_secrets(&self, request: &AgentRequest) -> Result<ActionSecrets, ActionSecretsError> {
         if request.definition.resource.secrets.is_empty() {
             return Ok(ActionSecrets::default());
@@ -382,8 +386,8 @@ impl RunnerInner {
             journal_file: None,
             mount_namespace: None,
         };
-        let finished = self.run_program(request, Journal::for_action(request.kind), program).await;
-        let status = match finished.status {
+        let program_result = self.run_program(request, JournalPolicy::for_action(request.kind), program).await;
+        let status = match program_result.status {
             // The agent's interpreter is missing.
             ExecStatus::NotInstalled => self.presence.status_if_missing(&agent, request),
             ExecStatus::NotRun => ExecStatus::NotRun,
@@ -392,22 +396,26 @@ impl RunnerInner {
                 exit_status
             }
         };
-        ActionResult { status, ..finished }
+        ActionResult { status, ..program_result }
     }
 
     /// Runs the program of an action in the cgroup of its instance.
-    async fn run_program(&self, request: &AgentRequest, journal: Journal, program: Program) -> ActionResult {
+    async fn run_program(&self, request: &AgentRequest, journal: JournalPolicy, program: Program) -> ActionResult {
         let op = JournalledOp::Action { instance: request.instance.clone(), kind: request.kind, epoch: request.epoch };
         let (entry, journal_file) = match self.journal.begin_if(journal, op) {
-            Ok(begun) => begun.unzip(),
+            Ok(entry_and_file) => entry_and_file.unzip(),
             Err(error) => return ActionResult::not_run(error),
         };
         let cgroup = self.cgroups.open_for_action(&request.instance, request.kind);
-        let finished = process::run(Program { cgroup, journal_file, ..program }).await;
+        let program_result = process::run(Program { cgroup, journal_file, ..program }).await;
         if let Some(entry) = entry {
-            entry.finish_after_exit(finished.stuck_child);
+            entry.finish_after_exit(program_result.stuck_child);
         }
-        ActionResult { status: finished.status, output: finished.output, survivors: finished.survivors }
+        ActionResult {
+            status: program_result.status,
+            output: program_result.output,
+            survivors: program_result.survivors,
+        }
     }
 
     async fn run_unit(&self, request: &AgentRequest, unit: &str, on_change: Option<&OnChange>) -> ActionResult {
@@ -417,8 +425,8 @@ impl RunnerInner {
             epoch: request.epoch,
             unit: unit.to_owned(),
         };
-        let entry = match self.journal.begin_if(Journal::for_action(request.kind), op) {
-            Ok(begun) => begun,
+        let entry = match self.journal.begin_if(JournalPolicy::for_action(request.kind), op) {
+            Ok(entry_and_file) => entry_and_file,
             Err(error) => return ActionResult::not_run(error),
         };
         let (status, output) = match on_change {
@@ -429,8 +437,8 @@ impl RunnerInner {
         if let Some((entry, _)) = entry {
             entry.finish();
         }
-        let has_roles = request.definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
-        if has_roles
+        let is_promotable = request.definition.clone.as_ref().is_some_and(|clone| clone.promoted_max.is_some());
+        if is_promotable
             && matches!(request.kind, ActionKind::Probe | ActionKind::Monitor)
             && status == ExecStatus::Exited(0)
         {
@@ -465,21 +473,21 @@ impl RunnerInner {
             _ if agent.is_guest() => self.watch_guest(instance),
             AgentRef::Ocf { .. } => {
                 if let Some(cgroup_dir) = self.cgroups.run_dir(instance) {
-                    self.watches.watch_cgroup(instance, cgroup_dir);
+                    self.exit_watchers.watch_cgroup(instance, cgroup_dir);
                 }
             }
             AgentRef::Systemd { unit } => {
                 let systemd = Arc::clone(&self.systemd);
                 let unit = unit.clone();
                 let watched_instance = instance.clone();
-                self.watches
+                self.exit_watchers
                     .watch_with(instance, |deaths| async move { systemd.watch(watched_instance, &unit, deaths).await });
             }
         }
     }
 
-    fn ocf_context<'a>(&'a self, scratch_dir: &'a std::path::Path) -> OcfContext<'a> {
-        OcfContext {
+    fn ocf_context<'a>(&'a self, scratch_dir: &'a std::path::Path) -> OcfNodeContext<'a> {
+        OcfNodeContext {
             ocf_root: &self.config.ocf_root,
             shim_dir: &self.config.shim_dir,
             socket: &self.config.socket,

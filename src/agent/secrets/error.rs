@@ -7,7 +7,7 @@ use hafen_model::secrets::MAX_SECRET_BYTES;
 use std::io;
 use std::path::PathBuf;
 
-/// How many recipients an error names.
+/// The most age recipients (public keys) that an error message lists.
 const MAX_SHOWN_RECIPIENTS: usize = 4;
 
 /// Why a secret is not available. The message includes the cause, because it is reported as one line.
@@ -105,7 +105,7 @@ pub enum KeyError {
     Unusable { path: PathBuf, problem: KeyFileProblem },
 }
 
-/// What is wrong with a key file. The message follows its path.
+/// What is wrong with a key file. Each message is printed after the file's path.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileProblem {
     #[error("is not a file")]

@@ -32,9 +32,9 @@ pub const KEY_FILE_VARIABLE: &str = "HAFEN_AGE_KEY";
 pub const KEY_FILE: &str = "/etc/hafen/age.key";
 /// The largest key file. A key has 75 bytes; the rest is room for comments.
 const MAX_KEY_FILE_BYTES: u64 = 64 * 1024;
-/// The largest number of keys, old ones included. Each key is tried with each recipient of a secret.
+/// The most keys in a key file, old ones included. Decryption tries each key with each recipient of a secret.
 const MAX_KEYS: usize = 16;
-/// In a secret of several lines, each line of at least this length is also hidden by itself.
+/// The lines of a multi-line secret are also redacted one by one, if they have at least this length.
 const MIN_REDACTED_LINE_LENGTH: usize = 16;
 
 /// The decrypted secrets, by parameter name.
@@ -70,7 +70,7 @@ impl AgeKeys {
         self.identities.iter().map(|identity| identity.to_public().to_string()).collect()
     }
 
-    /// Decrypts an armored age file. None: it is not encrypted for this node.
+    /// Decrypts an ASCII-armored age file. Returns None if it is not encrypted for any key of this node.
     pub(super) fn decrypt(&self, armor: &str) -> Result<Option<Zeroizing<Vec<u8>>>, DecryptError> {
         let decryptor = age::Decryptor::new_buffered(age::armor::ArmoredReader::new(armor.as_bytes()))?;
         if decryptor.is_scrypt() {
@@ -92,9 +92,9 @@ impl AgeKeys {
 }
 
 fn read_key_file(path: &Path) -> Result<Zeroizing<String>, KeyError> {
-    // Without this flag, opening a pipe would block.
-    let opened = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
-    let file = opened.map_err(|source| key_read_error(path, source))?;
+    // Without `O_NONBLOCK`, opening a FIFO would block.
+    let open_result = OpenOptions::new().read(true).custom_flags(nix::libc::O_NONBLOCK).open(path);
+    let file = open_result.map_err(|source| key_read_error(path, source))?;
     let metadata = file.metadata().map_err(|source| key_read_error(path, source))?;
     check_key_file(&metadata).map_err(|problem| KeyError::Unusable { path: path.to_owned(), problem })?;
     let mut text = Zeroizing::new(String::new());
@@ -141,7 +141,7 @@ fn parse_identities(text: &str) -> Result<Vec<Identity>, KeyFileProblem> {
 }
 
 /// Creates a key if there is none. With `add_another`, adds one more, which is used first from then on. Old keys are
-/// kept: a service that was started with a secret for an old key must be stopped with it.
+/// kept: stopping a service needs the secrets that it was started with, and these may be encrypted for an old key.
 ///
 /// # Errors
 ///
@@ -209,14 +209,16 @@ pub(super) fn values_to_redact(decrypted: &DecryptedSecrets) -> Vec<Zeroizing<St
     values
 }
 
-/// Reads secrets. It reads the keys only when the first encrypted secret needs them, because a node need not have any.
+/// Reads and decrypts secrets. It loads the key file only for the first encrypted secret, because a node without
+/// encrypted secrets need not have one.
 struct SecretReader<'a> {
     key_file: &'a Path,
     keys: Option<AgeKeys>,
 }
 
 impl SecretReader<'_> {
-    /// The text of a secret. An empty one is an error: that is what a renewal on a full disk leaves behind.
+    /// Returns the plain text of a secret. An empty secret is an error, because rewriting a secret's file on a full
+    /// disk leaves it empty.
     fn read(&mut self, name: &str, secret: &SecretRef) -> Result<Zeroizing<String>, SecretError> {
         let name = name.to_owned();
         let (origin, result) = match secret {
@@ -273,7 +275,7 @@ fn read_secret_file(path: &Path) -> Result<Zeroizing<String>, SecretFileError> {
     Ok(text)
 }
 
-/// Reads the bytes of a secret. None: there are more than [`MAX_SECRET_BYTES`].
+/// Reads the bytes of a secret. Returns None if there are more than [`MAX_SECRET_BYTES`].
 fn read_limited(reader: impl Read) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     // Reserve the largest size: a buffer that grows would leave copies of the secret in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));

@@ -24,11 +24,11 @@ type Cipher = AesGcm<Aes256, U32>;
 const KEY_BYTES: usize = 32;
 const NONCE_BYTES: usize = 32;
 const TAG_BYTES: usize = 16;
-/// If the authentication code covers only the encrypted values, its input begins with the hash of this text
-/// (`MACOnlyEncryptedInitialization`).
+/// With the SOPS option `mac_only_encrypted`, the input of the MAC begins with the SHA-256 of these bytes. SOPS calls
+/// that hash `MACOnlyEncryptedInitialization`.
 const MAC_ONLY_ENCRYPTED_SEED: &[u8] = b"sops";
 
-/// The value under this key. None: the file is not encrypted for this node.
+/// Decrypts the value under `key` in a SOPS file. Returns None if the file is not encrypted for this node.
 pub(crate) fn decrypt_value(
     document: &SopsDocument,
     key: &str,

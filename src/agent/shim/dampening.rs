@@ -7,29 +7,30 @@ use hafen_model::{NodeId, duration};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An attribute of a node.
+/// Identifies a node attribute: the node, and the attribute's name.
 type NodeAttributeKey = (NodeId, String);
 
 #[derive(Debug, Default)]
 pub struct Dampening {
-    /// The number of each delay, and the newest value. None: the attribute is to be deleted.
+    /// The delayed change of each attribute: the id of its delay, and the newest value. A value of None deletes the
+    /// attribute.
     pending: BTreeMap<NodeAttributeKey, (u64, Option<String>)>,
     last_delay_id: u64,
 }
 
-/// When a change is written.
+/// When the caller must write a changed attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DampenedWrite {
     Now,
-    /// After the delay, call [`Dampening::take_due`] with this number.
+    /// Wait for the delay, and then call [`Dampening::take_due`] with this delay id.
     Later(u64),
-    /// The value is written already, or an earlier delay will write it.
+    /// Nothing is to be done: the attribute has this value already, or a running delay will write it.
     Skip,
 }
 
 impl Dampening {
-    /// Takes a change from the `written` value to a `new` one. The first value does not wait, because rules exclude a
-    /// node that has none.
+    /// Decides when a change from the `current` value to a `new` one is written. The first value of an attribute is
+    /// written at once, because placement rules exclude a node that lacks the attribute.
     pub fn on_change(
         &mut self,
         key: &NodeAttributeKey,
@@ -49,13 +50,14 @@ impl Dampening {
         if pending_delay_id.is_some() { DampenedWrite::Skip } else { DampenedWrite::Later(self.last_delay_id) }
     }
 
-    /// What to write at the end of a delay. None: the change was taken back.
+    /// Removes and returns the value to write when a delay ends. Returns None if the change was cancelled in the
+    /// meantime, and `Some(None)` if the attribute is to be deleted.
     pub fn take_due(&mut self, key: &NodeAttributeKey, delay_id: u64) -> Option<Option<String>> {
         self.pending.get(key).filter(|(pending_id, _)| *pending_id == delay_id)?;
         self.pending.remove(key).map(|(_, value)| value)
     }
 
-    /// The value that waits to be written.
+    /// The delayed value of an attribute, if there is one. `Some(None)` means that the attribute is to be deleted.
     pub fn pending_value(&self, key: &NodeAttributeKey) -> Option<Option<String>> {
         self.pending.get(key).map(|(_, value)| value.clone())
     }

@@ -31,14 +31,16 @@ use std::time::Duration;
 /// The tools that agents find in their search path.
 pub const TOOLS: [&str; 7] =
     ["crm_attribute", "crm_master", "crm_node", "crm_resource", "attrd_updater", "crm_mon", "cibadmin"];
-/// `ocf_local_nodename` asks `crm_node` for the name of the node only if it finds this program.
+/// A stand-in for `pacemakerd`. The agents' function `ocf_local_nodename` asks `crm_node` for the node's name only if
+/// this program exists.
 const PACEMAKERD_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
 /// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which is the directory of the shims.
 const LINKED_SBIN_PROGRAMS: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
 /// Pacemaker's exit code for an object that does not exist (`CRM_EX_NOSUCH`).
 const EXIT_NO_SUCH_OBJECT: i32 = 105;
-/// Exit codes of sysexits.h: the command line is wrong; the tool cannot do this here.
+/// The exit code for a wrong command line (`EX_USAGE` in sysexits.h).
 const EXIT_USAGE: i32 = 64;
+/// The exit code for a request that the daemon could not carry out (`EX_UNAVAILABLE` in sysexits.h).
 const EXIT_UNAVAILABLE: i32 = 69;
 
 /// How long an attribute is kept.
@@ -49,10 +51,10 @@ pub enum AttributeLifetime {
     Forever,
 }
 
-/// To what an attribute belongs.
+/// The node or cluster that an attribute belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum AttributeOwner {
-    /// A node. None: the node on which the tool runs.
+    /// The attribute belongs to a node. If `node` is None, that is the node on which the tool runs.
     Node { node: Option<NodeId>, lifetime: AttributeLifetime },
     /// The whole cluster.
     Cluster,
@@ -64,9 +66,10 @@ pub enum ShimRequest {
     SetAttribute {
         owner: AttributeOwner,
         name: String,
-        /// None deletes the attribute.
+        /// The new value. None deletes the attribute.
         value: Option<String>,
-        /// How long the change waits, so that a short one has no effect.
+        /// How long the write is delayed (`attrd_updater --delay`). A change that is undone within this time has no
+        /// effect.
         delay: Duration,
     },
     GetAttribute {
@@ -75,26 +78,27 @@ pub enum ShimRequest {
         default: Option<String>,
         style: AttributeFormat,
     },
-    /// The name of this node.
+    /// Asks for the name of this node (`crm_node --name`).
     NodeName,
-    /// The number of this node, which never changes.
+    /// Asks for the numeric id of this node, which never changes (`crm_node --cluster-id`).
     NodeNumber,
     NodeNameOf {
         number: u32,
     },
-    /// All known nodes, with number, name and state.
+    /// Asks for all known nodes, with numeric id, name and state (`crm_node --list`).
     Members,
-    /// The names of the nodes that are online.
+    /// Asks for the names of the nodes that are online (`crm_node --partition`).
     Partition,
     Quorate,
-    /// Keeps the resource away from a node. None: the node on which the resource runs.
+    /// Keeps the resource away from a node (`crm_resource --ban`). If `node` is None, that is the node on which the
+    /// resource runs.
     Ban {
         resource: ResourceId,
         node: Option<NodeId>,
     },
     /// A question about what runs where.
     Status(ShimStatusQuery),
-    /// The call asks for what is true already.
+    /// The call needs no change, such as deleting a value that cannot exist. The tool just succeeds.
     NoOp,
     Unsupported {
         reason: String,
@@ -104,15 +108,15 @@ pub enum ShimRequest {
 /// How a tool prints an attribute.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum AttributeFormat {
-    /// `value`
+    /// Prints only the value.
     ValueOnly,
-    /// `scope=status  name=NAME value=VALUE`
+    /// Prints `scope=status  name=NAME value=VALUE`, as `crm_attribute` does.
     CrmAttribute,
-    /// `name="NAME" host="NODE" value="VALUE"`. Agents run this text through `eval`.
+    /// Prints `name="NAME" host="NODE" value="VALUE"`, as `attrd_updater` does. Agents run this text through `eval`.
     Attrd,
 }
 
-/// The daemon's answer to a call.
+/// The daemon's answer to a [`ShimRequest`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShimResponse {
     Done,
@@ -135,10 +139,10 @@ pub struct ShimNode {
     pub number: u32,
     pub name: NodeId,
     pub online: bool,
-    /// It is lost, and not yet proven off.
+    /// The node is unreachable, and there is no proof yet that it is off.
     pub unclean: bool,
     pub drained: bool,
-    /// The attributes that end with its boot.
+    /// The node's transient attributes, which are cleared when it reboots.
     pub attributes: BTreeMap<String, String>,
 }
 
@@ -160,8 +164,8 @@ impl ShimOutput {
     }
 }
 
-/// Reads the arguments of a tool. `instance` is `OCF_RESOURCE_INSTANCE` of the calling agent. If the arguments name no
-/// resource, its promotion score is used.
+/// Parses the command line of one of Pacemaker's tools. `instance` is `OCF_RESOURCE_INSTANCE` of the calling agent. It
+/// is the default if a call about a promotion score names no resource.
 pub fn parse(tool: &str, args: &[String], instance: Option<&str>) -> ShimRequest {
     let Some(option_table) = option_table_of(tool) else {
         return ShimRequest::Unsupported { reason: format!("`{tool}` is not a tool that hafen stands in for") };
@@ -194,7 +198,7 @@ fn parse_call(
     }
 }
 
-/// The output of the tool for this call and answer.
+/// The output and exit code that Pacemaker's real tool would have for this request and response.
 pub fn render(call: &ShimRequest, response: &ShimResponse) -> ShimOutput {
     match (call, response) {
         (ShimRequest::Unsupported { reason }, _) => ShimOutput::failure(EXIT_USAGE, reason),
@@ -247,7 +251,7 @@ pub fn install_shims(shim_dir: &Path, hafen_binary: &Path) -> Result<(), AgentEr
 
 /// The script that stands in for a tool. `binary` is hafen's path, escaped for single quotes.
 fn tool_script(binary: &str, tool: &str) -> String {
-    // Agents need the name of their node also while the daemon restarts.
+    // `crm_node -n` answers from the environment, because agents need their node's name even while the daemon restarts.
     let node_name_shortcut = "[ \"$*\" != -n ] || [ -z \"$HAFEN_NODE\" ] || { echo \"$HAFEN_NODE\"; exit; }\n";
     let preamble = if tool == "crm_node" { node_name_shortcut } else { "" };
     format!("#!/bin/sh\n{preamble}exec '{binary}' shim {tool} \"$@\"\n")
@@ -407,13 +411,13 @@ fn parse_crm_node(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
 }
 
 fn parse_crm_resource(options: &[ParsedOption]) -> Result<ShimRequest, UsageError> {
-    // Drop the number of the copy: these calls are about all copies of a clone.
+    // Drop the replica number, as in `db:1`: these calls are about all replicas of a clone.
     let resource = option_value(options, 'r').and_then(|name| name.split(':').next());
     let resource = resource.map(ResourceId::from).ok_or(UsageError::NoResource);
     match "BWz".chars().find(|short| has_option(options, *short)) {
         Some('B') => Ok(ShimRequest::Ban { resource: resource?, node: option_value(options, 'N').map(NodeId::from) }),
         Some('W') => Ok(ShimRequest::Status(ShimStatusQuery::Locate(resource?))),
-        // No agent has set a utilization, so there is none to delete.
+        // Agents cannot set a utilization under hafen, so deleting one has nothing to do.
         Some(_) if has_option(options, 'd') => Ok(ShimRequest::NoOp),
         Some(_) => Err(UsageError::ResourceUtilization),
         None => Err(UsageError::ResourceCommand),

@@ -2,7 +2,7 @@
 
 use super::error::UsageError;
 
-/// An option by its short name, with its value.
+/// An option from the command line: its short name, and its value if it has one.
 pub(super) type ParsedOption = (char, Option<String>);
 
 pub(super) fn has_option(options: &[ParsedOption], short: char) -> bool {
@@ -18,12 +18,12 @@ pub(super) fn option_value(options: &[ParsedOption], short: char) -> Option<&str
 pub(super) enum OptionArity {
     Flag,
     Required,
-    /// The value is attached to the option, or is the next argument unless that is an option.
+    /// The option may have a value. The value is attached to it, or is the next argument unless that begins with `-`.
     Optional,
 }
 use OptionArity::{Flag, Optional, Required};
 
-/// Short name, long names, and whether a value follows.
+/// The options of one tool. Each entry has the short name, the long names, and whether the option takes a value.
 pub(super) type OptionTable = &'static [(char, &'static [&'static str], OptionArity)];
 
 const CRM_ATTRIBUTE_OPTIONS: OptionTable = &[
@@ -116,8 +116,8 @@ pub(super) fn parse_options(table: OptionTable, args: &[String]) -> Result<Vec<P
     while let Some(arg) = parser.args.next() {
         if let Some(long) = arg.strip_prefix("--") {
             parser.parse_long(arg, long)?;
-        } else if let Some(shorts) = arg.strip_prefix('-') {
-            parser.parse_shorts(arg, shorts)?;
+        } else if let Some(short_options) = arg.strip_prefix('-') {
+            parser.parse_shorts(arg, short_options)?;
         }
     }
     Ok(parser.parsed)
@@ -143,11 +143,11 @@ impl OptionParser<'_> {
         self.push_option(arg, short, arity, attached_value)
     }
 
-    /// Parses a group of short options, of which the last may have a value. `shorts` is `arg` without its dash.
-    fn parse_shorts(&mut self, arg: &str, shorts: &str) -> Result<(), UsageError> {
-        let mut rest = shorts.chars();
-        while let Some(given) = rest.next() {
-            let short = self.resolve_alias(given);
+    /// Parses a group of short options, of which the last may have a value. `short_options` is `arg` without its dash.
+    fn parse_shorts(&mut self, arg: &str, short_options: &str) -> Result<(), UsageError> {
+        let mut rest = short_options.chars();
+        while let Some(given_letter) = rest.next() {
+            let short = self.resolve_alias(given_letter);
             let Some(&(_, _, arity)) = self.table.iter().find(|(name, ..)| *name == short) else {
                 return Err(UsageError::UnknownOption(arg.to_owned()));
             };

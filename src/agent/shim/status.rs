@@ -10,13 +10,13 @@ use quick_xml::escape::escape;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ShimStatusQuery {
-    /// `crm_mon --output-as=xml`
+    /// The status of the cluster as XML (`crm_mon --output-as=xml`).
     CrmMon,
-    /// `cibadmin --query`. It has the nodes and their attributes, and no configuration.
+    /// The whole CIB (`cibadmin --query`). hafen's answer has the nodes and their attributes, and no configuration.
     Cib,
     /// One attribute of all nodes, or of those that are online.
     Attribute { name: String, online_only: bool },
-    /// `crm_resource --locate`
+    /// The nodes on which a resource runs (`crm_resource --locate`).
     Locate(ResourceId),
 }
 
@@ -33,7 +33,7 @@ pub struct ShimInstance {
     pub resource: ResourceId,
     pub agent: String,
     pub node: NodeId,
-    /// Pacemaker's word for its role, or for the operation that is under way.
+    /// Pacemaker's name for the instance's role, such as `Promoted`, or for the operation that is under way.
     pub role: &'static str,
     pub failed: bool,
 }
@@ -58,7 +58,7 @@ impl ShimStatusQuery {
 }
 
 impl ShimClusterStatus {
-    /// None: nothing matches.
+    /// The text that Pacemaker's tool would print for a query. None if the query is for an attribute that no node has.
     pub(super) fn render(&self, query: &ShimStatusQuery) -> Option<String> {
         match query {
             ShimStatusQuery::CrmMon => Some(self.crm_mon_xml()),
@@ -99,7 +99,7 @@ impl ShimClusterStatus {
 
 /// A line of `crm_resource --locate`.
 fn location_line(instance: &ShimInstance) -> String {
-    // DRBD's agent knows only the old name of the role.
+    // DRBD's agent expects `Master`, the old name of the promoted role.
     let role = if instance.role == "Promoted" { " Master" } else { "" };
     format!("resource {} is running on: {}{role}\n", instance.resource, instance.node)
 }

@@ -15,24 +15,24 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// `WDIOF_SETTIMEOUT` and `WDIOF_MAGICCLOSE` of linux/watchdog.h. The first: the time-out can be set. The second: the
-/// device runs on after a close, unless `V` was written before.
+/// A flag of linux/watchdog.h: the device's time-out can be set.
 const WDIOF_SETTIMEOUT: u32 = 0x0080;
+/// A flag of linux/watchdog.h: the device keeps running after a close, unless `V` was written to it first.
 pub const WDIOF_MAGICCLOSE: u32 = 0x0100;
-/// Device numbers of `/dev/watchdog`, a misc device. It is the first watchdog in the kernel's list, or belongs to a
-/// driver that is not in the list.
+/// The major and minor number of `/dev/watchdog`. This node stands for `watchdog0`, or for a legacy driver that has no
+/// entry in `/sys/class/watchdog`.
 const MISC_DEVICE_NUMBERS: (u64, u64) = (10, 130);
 
 /// The facts about a device that can be read without opening it.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WatchdogSysfsInfo {
-    /// None: only the open device can report them.
+    /// The current, shortest and longest time-out. None if sysfs does not show them.
     pub timeouts: Option<WatchdogTimeouts>,
-    /// Whether the device cannot be stopped once it runs. None: unknown.
+    /// Whether the device cannot be stopped once it runs. None if sysfs does not show that.
     pub nowayout: Option<bool>,
-    /// Whether the device runs.
+    /// Whether the watchdog's timer is running.
     pub is_active: bool,
-    /// Why the device would never reset this machine. None: it would.
+    /// Why the device would not reset this machine when it expires. None if no such reason is known.
     pub no_reset_reason: Option<String>,
 }
 
@@ -43,11 +43,12 @@ pub struct WatchdogSupport {
     pub identity: String,
 }
 
-/// The kernel's interface. Tests replace it.
+/// The kernel's interface to watchdog devices. Tests use a fake implementation.
 pub trait WatchdogDriver: Send + Sync {
     fn sysfs_info(&self, path: &Path) -> WatchdogSysfsInfo;
     fn query_support(&self, device: &File) -> io::Result<WatchdogSupport>;
-    /// Sets the time-out in seconds, as near as the driver can, and reads it back.
+    /// Sets the time-out as close to `seconds` as the driver allows, and returns the actual time-out. With None, only
+    /// reads the time-out.
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32>;
     fn keep_alive(&self, device: &File) -> io::Result<()>;
 }
@@ -79,7 +80,7 @@ impl WatchdogDriver for LinuxWatchdogDriver {
 
     fn query_support(&self, device: &File) -> io::Result<WatchdogSupport> {
         let mut info = ioctl::RawWatchdogInfo::default();
-        // SAFETY: the descriptor is open for as long as `device`, and the driver fills a struct of this very layout.
+        // SAFETY: `device` keeps the descriptor open, and `RawWatchdogInfo` has the layout that the driver fills.
         unsafe { ioctl::support(device.as_raw_fd(), &raw mut info) }?;
         let identity = String::from_utf8_lossy(&info.identity).trim_end_matches('\0').to_owned();
         Ok(WatchdogSupport { options: info.options, identity })
@@ -87,25 +88,26 @@ impl WatchdogDriver for LinuxWatchdogDriver {
 
     fn set_timeout(&self, device: &File, seconds: Option<i32>) -> io::Result<i32> {
         if let Some(mut seconds) = seconds {
-            // SAFETY: as above; an int. A driver without this ioctl keeps its time-out, which is read next.
+            // SAFETY: `device` keeps the descriptor open, and the ioctl takes a pointer to an int. An error is ignored:
+            // a driver without this ioctl keeps its time-out, which is read next.
             let _ = unsafe { ioctl::set_timeout(device.as_raw_fd(), &raw mut seconds) };
         }
         let mut seconds = 0;
-        // SAFETY: as above.
+        // SAFETY: `device` keeps the descriptor open, and the ioctl writes one int.
         unsafe { ioctl::timeout(device.as_raw_fd(), &raw mut seconds) }?;
         Ok(seconds)
     }
 
     fn keep_alive(&self, device: &File) -> io::Result<()> {
         let mut unused = 0;
-        // SAFETY: as above; an int that no driver looks at.
+        // SAFETY: `device` keeps the descriptor open. The argument points to an int, which drivers ignore.
         unsafe { ioctl::keep_alive(device.as_raw_fd(), &raw mut unused) }?;
         Ok(())
     }
 }
 
 impl WatchdogSysfsInfo {
-    /// Reads the facts about the device with these numbers below `sysfs_root`.
+    /// Reads what sysfs shows about the watchdog with this major and minor device number.
     fn read(sysfs_root: &Path, (major, minor): (u64, u64)) -> Self {
         if (major, minor) != MISC_DEVICE_NUMBERS {
             return Self::from_device_dir(&sysfs_root.join(format!("dev/char/{major}:{minor}")));
@@ -123,8 +125,8 @@ impl WatchdogSysfsInfo {
         let timeouts = read_seconds(dir, "timeout").map(|current| WatchdogTimeouts {
             current,
             min: read_seconds(dir, "min_timeout").unwrap_or_default(),
-            // 0 means no limit.
-            max: read_seconds(dir, "max_timeout").filter(|longest| !longest.is_zero()),
+            // A `max_timeout` of 0 means that there is no limit.
+            max: read_seconds(dir, "max_timeout").filter(|max_timeout| !max_timeout.is_zero()),
             is_fixed: options.is_some_and(|options| options & WDIOF_SETTIMEOUT == 0),
         });
         Self {
@@ -135,7 +137,8 @@ impl WatchdogSysfsInfo {
         }
     }
 
-    /// The driver for BMCs, which is not in the kernel's list. It accepts any time-out.
+    /// Reads the module parameters of `ipmi_watchdog`, the driver for BMCs. This driver has no entry in
+    /// `/sys/class/watchdog`, and accepts any time-out.
     fn from_ipmi_parameters(parameters: &Path) -> Self {
         let no_action = read_trimmed(parameters.join("action")).filter(|action| action == "none");
         Self {

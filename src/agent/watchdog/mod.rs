@@ -10,9 +10,9 @@
 //! (by writing `V` before it closes it) only when it releases the device on purpose. If the daemon ends in any other
 //! way, the device runs on. Arming and releasing happen one after the other, in the order of the calls.
 //!
-//! A device that cannot be stopped (`nowayout`) is *kept* after its release: this daemon and later ones pet it without
-//! a limit, because the cluster does not rely on its reset any more. A device whose time-outs do not fit is not even
-//! opened, because opening would start it.
+//! A device that cannot be stopped (`nowayout`) stays open after its release. The daemon pets it without a deadline,
+//! also after a restart, because the cluster does not rely on its reset any more. A device whose time-outs do not fit
+//! is not even opened, because opening would start it.
 //!
 //! Deliberately absent: until when petting is allowed (`reconcile::lease`), how far the cluster can trust a device
 //! (`state::watchdog`), ioctls (`driver`).
@@ -28,19 +28,21 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-/// Number of pets in one time-out, so that several pets may be late.
+/// How many times the watchdog is petted within one time-out. Several pets may then be late without causing a reset.
 const PETS_PER_TIMEOUT: u32 = 8;
 /// The identity of `softdog`, which is a timer in the kernel and not a device.
 const SOFTDOG_IDENTITY: &str = "Software Watchdog";
-/// The identity of the driver for BMCs. It reports no options, but it too runs on after a close without `V`.
+/// The identity that `ipmi_watchdog`, the driver for BMCs, reports. It does not set `WDIOF_MAGICCLOSE`, but keeps
+/// running after a close without `V` all the same.
 const IPMI_IDENTITY: &str = "IPMI";
 /// The file that holds the time until which petting is allowed. It is gone after a boot, like all of `/run`.
 const LEASE_FILE: &str = "lease";
-/// The limit for a kept device: no limit.
-const FOREVER: Duration = Duration::from_millis(u64::MAX);
-/// How long a kept device is petted after it is armed again. The core sets the next limit within milliseconds.
+/// The petting deadline of a released watchdog that cannot be stopped. Such a device is petted for ever.
+const NO_DEADLINE: Duration = Duration::from_millis(u64::MAX);
+/// How long petting continues when a released watchdog that could not be stopped is armed again. The reconciler sets
+/// the real deadline within milliseconds.
 const REARM_GRACE: Duration = Duration::from_secs(1);
-/// How long the daemon waits at its end until the device is released. This is longer than any driver takes.
+/// How long a daemon that shuts down waits for the watchdog to be released. This is longer than any driver takes.
 const DISARM_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Why a watchdog cannot be used.
@@ -50,7 +52,8 @@ pub enum WatchdogError {
     Open { path: PathBuf, source: io::Error },
     #[error("`{path}` does not answer as a watchdog: {source}", path = path.display())]
     Ioctl { path: PathBuf, source: io::Error },
-    /// Such a device would stop when the daemon crashes, so it would prove nothing.
+    /// The driver stops the watchdog whenever the device is closed. After a crash of the daemon it would not reset the
+    /// machine, so the cluster cannot rely on it.
     #[error("the driver of `{path}` ({identity}) stops it whenever its program ends", path = path.display())]
     NoMagicClose { path: PathBuf, identity: String },
     #[error("failed to write `{path}`: {source}", path = path.display())]
@@ -65,7 +68,8 @@ pub struct Watchdog {
     commands: mpsc::Sender<WatchdogCommand>,
 }
 
-/// The requests that one thread carries out in their order.
+/// A request to the thread that arms and releases the watchdog. The thread handles requests in the order of their
+/// arrival.
 enum WatchdogCommand {
     Arm {
         path: PathBuf,
@@ -85,7 +89,7 @@ struct WatchdogShared {
     lease_file: PathBuf,
     boot: BootId,
     state: Mutex<DeviceState>,
-    changed: Condvar,
+    state_changed: Condvar,
 }
 
 #[derive(Default)]
@@ -93,7 +97,7 @@ struct DeviceState {
     device: Option<OpenWatchdog>,
     pet_deadline: Duration,
     /// Released devices that cannot be stopped.
-    unstoppable: Vec<OpenWatchdog>,
+    unstoppable_devices: Vec<OpenWatchdog>,
 }
 
 struct OpenWatchdog {
@@ -104,7 +108,8 @@ struct OpenWatchdog {
 }
 
 impl Watchdog {
-    /// Takes over the watchdog from an earlier daemon of this boot. If petting is still allowed, it goes on at once.
+    /// Takes over the watchdog after a restart of the daemon within the same boot. If petting is still allowed, it goes
+    /// on at once.
     pub fn resume(run_dir: &Path, boot: &BootId) -> Self {
         Self::with_driver(Box::new(LinuxWatchdogDriver), run_dir, boot)
     }
@@ -115,23 +120,24 @@ impl Watchdog {
             lease_file: run_dir.join(LEASE_FILE),
             boot: boot.clone(),
             state: Mutex::default(),
-            changed: Condvar::new(),
+            state_changed: Condvar::new(),
         });
         shared.take_over();
         let (commands, receiver) = mpsc::channel();
-        let for_pet_thread = Arc::clone(&shared);
-        let for_command_thread = Arc::clone(&shared);
-        spawn_thread("watchdog", move || pet_loop(&for_pet_thread));
+        let pet_thread_state = Arc::clone(&shared);
+        let command_thread_state = Arc::clone(&shared);
+        spawn_thread("watchdog", move || pet_loop(&pet_thread_state));
         spawn_thread("watchdog-orders", move || {
             for command in receiver {
-                for_command_thread.execute(command);
+                command_thread_state.execute(command);
             }
         });
         Self { shared, commands }
     }
 
-    /// Opens the device, which starts it, and sets its time-out. A device whose time-outs cannot fit `timing` is not
-    /// opened. Petting begins only when [`Watchdog::pet_until`] allows it. May be called again.
+    /// Opens the device, which starts it, and sets its time-out. The device is not opened if it supports no time-out
+    /// that is safe with the lease `timing`. Petting begins only when [`Watchdog::pet_until`] allows it. Arming an
+    /// armed watchdog is allowed.
     pub fn arm(
         &self,
         path: &Path,
@@ -147,7 +153,8 @@ impl Watchdog {
         self.send_command(WatchdogCommand::Release { on_done: Box::new(on_done) });
     }
 
-    /// Allows petting until this time, and never longer. If the time cannot be written to the file, it is not extended.
+    /// Allows petting until the deadline `until`, measured on `CLOCK_BOOTTIME`. The deadline is not extended if it
+    /// cannot be written to the lease file.
     pub fn pet_until(&self, until: Duration) {
         let mut state = self.shared.lock();
         if state.device.is_none() {
@@ -159,10 +166,10 @@ impl Watchdog {
             state.pet_deadline = previous_deadline.min(until);
             return;
         }
-        self.shared.changed.notify_all();
+        self.shared.state_changed.notify_all();
     }
 
-    /// Like [`Watchdog::release`], but waits until it is done. For the end of a daemon.
+    /// Like [`Watchdog::release`], but waits until the release is done. The daemon calls it when it shuts down.
     pub fn disarm(&self) {
         let (sender, receiver) = mpsc::channel();
         self.release(move |warning| _ = sender.send(warning));
@@ -180,7 +187,7 @@ impl Watchdog {
     }
 }
 
-/// Starts a thread. If that fails, the watchdog is neither armed nor petted, and the log says so.
+/// Starts one of the watchdog's threads. A failure is only logged, and the watchdog is then not armed or not petted.
 fn spawn_thread(name: &str, work: impl FnOnce() + Send + 'static) {
     if let Err(error) = std::thread::Builder::new().name(name.into()).spawn(work) {
         tracing::error!(%error, "the watchdog cannot be used");
@@ -201,13 +208,13 @@ fn pet_loop(shared: &WatchdogShared) {
             }
             expiry_logged = !may_pet;
         }
-        for device in &state.unstoppable {
+        for device in &state.unstoppable_devices {
             shared.keep_alive(device);
         }
-        let timeouts = state.device.iter().chain(&state.unstoppable).map(|device| device.timeout);
+        let timeouts = state.device.iter().chain(&state.unstoppable_devices).map(|device| device.timeout);
         let pause = timeouts.min().map_or(Duration::from_secs(1), |timeout| timeout / PETS_PER_TIMEOUT);
         state = shared
-            .changed
+            .state_changed
             .wait_timeout(state, pause)
             .map_or_else(|poisoned| poisoned.into_inner().0, |(guard, _)| guard);
     }
@@ -236,44 +243,46 @@ impl WatchdogShared {
         let mut state = self.lock();
         // If the device is armed already, the cluster may still rely on it. Do not stop it, whatever fails here.
         let is_armed = state.device.as_ref().is_some_and(|device| device.path == path);
-        let is_open = is_armed || state.unstoppable.iter().any(|device| device.path == path);
+        let is_open = is_armed || state.unstoppable_devices.iter().any(|device| device.path == path);
         let timeout = if is_open { timeout } else { self.choose_timeout(path, timeout, timing)? };
         let new_device = if is_open { None } else { Some(open(path)?) };
         if state.device.as_ref().is_some_and(|device| device.path != path) {
             // A different device is wanted. The new one is open, so release the old one.
-            self.stop_or_keep(&mut state);
+            self.stop_or_pet_forever(&mut state);
         }
-        if let Some(index) = state.unstoppable.iter().position(|device| device.path == path) {
-            let device = state.unstoppable.remove(index);
+        if let Some(index) = state.unstoppable_devices.iter().position(|device| device.path == path) {
+            let device = state.unstoppable_devices.remove(index);
             state.device = Some(device);
             state.pet_deadline = boot_time() + REARM_GRACE;
         } else if let Some(device) = new_device {
             state.device = Some(device);
             state.pet_deadline = Duration::ZERO;
         }
-        let result =
-            self.configure(&mut state, Some(timeout)).and_then(|facts| self.write_lease_file(&state).map(|()| facts));
+        let result = self
+            .configure(&mut state, Some(timeout))
+            .and_then(|watchdog_info| self.write_lease_file(&state).map(|()| watchdog_info));
         if result.is_err() && !is_armed {
-            self.stop_or_keep(&mut state);
+            self.stop_or_pet_forever(&mut state);
         }
-        self.changed.notify_all();
+        self.state_changed.notify_all();
         result
     }
 
-    /// The time-out to set for a device that is not open yet. Fails if no time-out of the device fits.
+    /// The supported time-out that is nearest to `timeout`, for a device that is not open yet. Fails if that time-out
+    /// is not safe with the lease `timing`.
     fn choose_timeout(&self, path: &Path, timeout: Duration, timing: LeaseTiming) -> Result<Duration, WatchdogError> {
         let sysfs_info = self.driver.sysfs_info(path);
         if let Some(why) = sysfs_info.no_reset_reason {
             return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
         let Some(timeouts) = sysfs_info.timeouts else { return Ok(timeout) };
-        let nearest = timeouts.nearest_supported(timeout);
-        let timing_budget = timing.inequality(nearest);
+        let nearest_timeout = timeouts.nearest_supported(timeout);
+        let timing_budget = timing.inequality(nearest_timeout);
         if !timing_budget.holds() {
             let why = format!("no time-out that it takes fits: {timing_budget}");
             return Err(WatchdogError::Unusable { path: path.to_owned(), why });
         }
-        Ok(nearest)
+        Ok(nearest_timeout)
     }
 
     /// Sets the time-out, reads back the actual value, and returns the facts about the device. The device runs from
@@ -309,18 +318,19 @@ impl WatchdogShared {
 
     fn release(&self) -> Option<String> {
         let mut state = self.lock();
-        self.stop_or_keep(&mut state);
-        self.changed.notify_all();
-        let warnings: Vec<String> = state.unstoppable.iter().map(OpenWatchdog::unstoppable_warning).collect();
+        self.stop_or_pet_forever(&mut state);
+        self.state_changed.notify_all();
+        let warnings: Vec<String> = state.unstoppable_devices.iter().map(OpenWatchdog::unstoppable_warning).collect();
         if warnings.is_empty() { None } else { Some(warnings.join("; ")) }
     }
 
-    /// Stops the device, or keeps it if it cannot be stopped.
-    fn stop_or_keep(&self, state: &mut DeviceState) {
+    /// Stops the armed watchdog. If it cannot be stopped, moves it to `state.unstoppable_devices`, where it is petted
+    /// for ever.
+    fn stop_or_pet_forever(&self, state: &mut DeviceState) {
         if let Some(device) = state.device.take() {
             match self.stop(device) {
                 Ok(()) => tracing::info!("the watchdog is disarmed"),
-                Err(device) => state.unstoppable.push(device),
+                Err(device) => state.unstoppable_devices.push(device),
             }
         }
         state.pet_deadline = Duration::ZERO;
@@ -342,7 +352,7 @@ impl WatchdogShared {
         }
         // The driver could not stop the device, so open it again.
         match open(&path) {
-            Ok(opened) => Err(OpenWatchdog { timeout, identity, ..opened }),
+            Ok(reopened_device) => Err(OpenWatchdog { timeout, identity, ..reopened_device }),
             Err(error) => {
                 tracing::error!(%error, "the watchdog cannot be stopped: it will reset this machine");
                 Ok(())
@@ -352,10 +362,10 @@ impl WatchdogShared {
 
     /// Writes one line for each device: the boot, the time until which petting is allowed, and the path.
     fn write_lease_file(&self, state: &DeviceState) -> Result<(), WatchdogError> {
-        let armed = state.device.iter().map(|device| (device, state.pet_deadline));
-        let unstoppable = state.unstoppable.iter().map(|device| (device, FOREVER));
+        let armed_devices = state.device.iter().map(|device| (device, state.pet_deadline));
+        let unstoppable_devices = state.unstoppable_devices.iter().map(|device| (device, NO_DEADLINE));
         let mut text = String::new();
-        for (device, until) in armed.chain(unstoppable) {
+        for (device, until) in armed_devices.chain(unstoppable_devices) {
             text.push_str(&format!("{} {} {}\n", self.boot, until.as_millis(), device.path.display()));
         }
         let write_result = if text.is_empty() {
@@ -366,8 +376,8 @@ impl WatchdogShared {
         write_result.map_err(|source| WatchdogError::File { path: self.lease_file.clone(), source })
     }
 
-    /// The devices that an earlier daemon of this boot was allowed to pet, and until when. Unreadable lines are
-    /// ignored.
+    /// The devices that the daemon was allowed to pet before its restart, each with its deadline. Lines of another boot
+    /// and unreadable lines are ignored.
     fn read_lease_file(&self) -> Vec<(PathBuf, Duration)> {
         let text = fs::read_to_string(&self.lease_file).unwrap_or_default();
         text.lines().filter_map(|line| self.parse_lease_line(line)).collect()
@@ -382,18 +392,18 @@ impl WatchdogShared {
         Some((path.into(), Duration::from_millis(until_ms.parse().ok()?)))
     }
 
-    /// Opens the devices of an earlier daemon and continues to pet them. This must happen at once, because their
-    /// time-outs are running.
+    /// Reopens the watchdogs that were running before the daemon restarted, and continues to pet them. This must happen
+    /// at once, because their timers keep running.
     fn take_over(&self) {
         let mut state = self.lock();
         for (path, until) in self.read_lease_file().into_iter().filter(|(_, until)| boot_time() < *until) {
-            let resumed = open(&path).and_then(|device| {
-                let mut trial_state =
-                    DeviceState { device: Some(device), pet_deadline: until, unstoppable: Vec::new() };
-                self.configure(&mut trial_state, None).map(|_| trial_state.device)
+            let resumed_device = open(&path).and_then(|device| {
+                let mut temporary_state =
+                    DeviceState { device: Some(device), pet_deadline: until, unstoppable_devices: Vec::new() };
+                self.configure(&mut temporary_state, None).map(|_| temporary_state.device)
             });
-            match resumed {
-                Ok(device) if until == FOREVER => state.unstoppable.extend(device),
+            match resumed_device {
+                Ok(device) if until == NO_DEADLINE => state.unstoppable_devices.extend(device),
                 Ok(device) => {
                     state.device = device;
                     state.pet_deadline = until;
@@ -436,7 +446,7 @@ fn is_virtual_machine() -> bool {
     has_hypervisor_flag || hypervisor_paths.iter().any(|path| Path::new(path).exists())
 }
 
-/// Monotonic time that includes sleep: the clock of the leases.
+/// The time since boot, including suspend (`CLOCK_BOOTTIME`). Leases are measured with this clock.
 fn boot_time() -> Duration {
     let time = nix::time::clock_gettime(nix::time::ClockId::CLOCK_BOOTTIME)
         .expect("CLOCK_BOOTTIME exists since Linux 2.6.39, older than anything Rust supports");

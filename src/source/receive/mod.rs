@@ -1,5 +1,5 @@
 //! The hook side of a push: the data that git gives to the hooks, the refs that may be pushed, the push options, and
-//! questions in the form of a push.
+//! plan queries, which are sent as pushes.
 //!
 //! Order of events inside `git receive-pack`, which tests verify (git 2.39 and 2.47):
 //! 1. The objects arrive in a quarantine directory.
@@ -58,7 +58,7 @@ impl ReceiveError {
     }
 }
 
-/// Makes external text safe for one line of a terminal.
+/// Makes untrusted text safe to print on one line: replaces control characters, and truncates it to `max_chars`.
 pub(super) fn printable(text: &str, max_chars: usize) -> String {
     let without_controls: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     let single_line = without_controls.split_whitespace().collect::<Vec<_>>().join(" ");

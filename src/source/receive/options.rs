@@ -4,7 +4,7 @@ use super::{ReceiveError, printable};
 use hafen_model::PlanId;
 use hafen_model::text::suggest;
 
-/// More options than this are certainly a mistake.
+/// The most push options in one push. More are certainly a mistake.
 const MAX_OPTIONS: usize = 32;
 const MAX_SHOWN_CHARS: usize = 60;
 /// The maximum length of a path on Linux (`PATH_MAX`).
@@ -20,7 +20,7 @@ pub struct PushOptions {
     pub allow_removals: bool,
     /// Forget unmanaged resources that were removed from git, without stopping them.
     pub abandon: bool,
-    /// Accept the same manifests again after the cluster has returned from them.
+    /// Accept manifests again that the cluster has rolled back before.
     pub allow_held: bool,
     /// Do not wait for a change window, even for changes that interrupt services.
     pub outside_window: bool,
@@ -28,7 +28,8 @@ pub struct PushOptions {
     pub dry_run: bool,
     /// Accept the push only if its plan still has this id.
     pub plan: Option<PlanId>,
-    /// The directory of the manifests. Needed until the cluster follows manifests that name the directory themselves.
+    /// The directory of the manifests within the repository. It is needed only until the cluster has a target whose
+    /// manifests name this directory themselves.
     pub path: Option<String>,
 }
 
@@ -40,26 +41,26 @@ impl PushOptions {
     /// Parses options in the form in which git passes them. Refuses unknown options, so that a typing error cannot
     /// change what a push does.
     pub fn parse<'a>(options: impl IntoIterator<Item = &'a str>) -> Result<Self, ReceiveError> {
-        let mut parsed = Self::default();
+        let mut parsed_options = Self::default();
         for (count, option) in options.into_iter().enumerate() {
             if count >= MAX_OPTIONS {
                 return Err(ReceiveError::TooMany { what: "options", limit: MAX_OPTIONS });
             }
             match option {
-                "allow-rewind" => parsed.allow_rewind = true,
-                "allow-removals" => parsed.allow_removals = true,
-                "abandon" => parsed.abandon = true,
-                "allow-held" => parsed.allow_held = true,
-                "outside-window" => parsed.outside_window = true,
-                "dry-run" => parsed.dry_run = true,
+                "allow-rewind" => parsed_options.allow_rewind = true,
+                "allow-removals" => parsed_options.allow_removals = true,
+                "abandon" => parsed_options.abandon = true,
+                "allow-held" => parsed_options.allow_held = true,
+                "outside-window" => parsed_options.outside_window = true,
+                "dry-run" => parsed_options.dry_run = true,
                 other => match other.split_once('=') {
-                    Some(("plan", id)) => parsed.plan = Some(parse_plan_id(id)?),
-                    Some(("path", directory)) => parsed.path = Some(parse_directory(directory)?),
+                    Some(("plan", id)) => parsed_options.plan = Some(parse_plan_id(id)?),
+                    Some(("path", directory)) => parsed_options.path = Some(parse_directory(directory)?),
                     Some(_) | None => return Err(unknown_option_error(other)),
                 },
             }
         }
-        Ok(parsed)
+        Ok(parsed_options)
     }
 
     /// Reads the options of the current push from the environment of the hook (`GIT_PUSH_OPTION_COUNT`,

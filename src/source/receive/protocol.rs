@@ -16,9 +16,9 @@ use std::io::{Read, Write};
 
 /// The size of the largest packet, including its length field (gitprotocol-common(5)).
 const MAX_PACKET_BYTES: usize = 65520;
-/// The maximum number of lines per section.
+/// The maximum number of lines between two flush packets.
 const MAX_LINES: usize = 1000;
-/// The maximum length of a reason. It must fit into one line of the pusher's terminal.
+/// The maximum length of the reason for refusing a ref. It must fit into one line of the pusher's terminal.
 const MAX_REASON_CHARS: usize = 300;
 
 /// The request that git sends to `proc-receive`.
@@ -29,7 +29,7 @@ pub struct ProcReceiveRequest {
     pub options: Vec<String>,
 }
 
-/// The answer for one ref.
+/// The result that the hook reports to git for one pushed ref.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RefReport {
     /// The update is done, and the daemon has moved the ref.
@@ -68,7 +68,7 @@ pub fn write_report(output: &mut impl Write, reports: &[RefReport]) -> Result<()
     write_flush(output)
 }
 
-/// The lines up to the next flush.
+/// Reads pkt-lines up to the next flush packet.
 fn read_section(input: &mut impl Read) -> Result<Vec<String>, ReceiveError> {
     let mut lines = Vec::new();
     while let Some(line) = read_packet(input)? {
@@ -80,7 +80,7 @@ fn read_section(input: &mut impl Read) -> Result<Vec<String>, ReceiveError> {
     Ok(lines)
 }
 
-/// Reads one packet. `None` is a flush.
+/// Reads one pkt-line, and returns its text. Returns `None` for a flush packet.
 fn read_packet(input: &mut impl Read) -> Result<Option<String>, ReceiveError> {
     let mut length = [0; 4];
     input.read_exact(&mut length)?;

@@ -8,7 +8,8 @@ use std::io::{BufRead, Read};
 /// The maximum number of updates. hafen accepts only one, so there is no need to read all refs of a `git push
 /// --mirror`.
 const MAX_UPDATES: usize = 1000;
-/// The name of a ref is a path of at most 4 KiB, and the two ids take 82 bytes.
+/// The maximum length of one input line of `pre-receive`. The name of a ref has at most 4 KiB, and the two ids take 82
+/// bytes.
 const MAX_LINE_BYTES: usize = 8 * 1024;
 const MAX_SHOWN_CHARS: usize = 120;
 
@@ -65,13 +66,14 @@ pub fn parse_updates(input: impl BufRead) -> Result<Vec<RefUpdate>, ReceiveError
 /// What a push to [`PLAN_REF`] asks for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PlanQuery<'a> {
-    /// Whether this is a cluster that makes plans. Asked by a deletion, which changes nothing on any git server.
+    /// Asks whether the remote is a hafen cluster that can compute plans. The client sends this as a deletion of
+    /// [`PLAN_REF`], which changes nothing on any git server.
     IsSupported,
-    /// The plan for this commit.
+    /// Asks for the plan that pushing this commit would cause.
     Plan(&'a Revision),
 }
 
-/// The query that a push stands for. None: it is a real push.
+/// Recognizes a push that only asks for a plan. Returns None for a real push.
 pub fn plan_query(updates: &[RefUpdate]) -> Option<PlanQuery<'_>> {
     match updates {
         [update] if update.name == PLAN_REF => {
@@ -109,21 +111,22 @@ fn refusal_reason(update: &RefUpdate) -> Option<String> {
     if update.name == MAIN_REF {
         return if update.new.is_none() { Some(MAIN_DELETED.to_owned()) } else { None };
     }
-    let below_refs = update.name.split_once('/').map_or("", |(_, rest)| rest);
-    if let Some(branch) = below_refs.strip_prefix("heads/")
+    let short_ref_name = update.name.split_once('/').map_or("", |(_, rest)| rest);
+    if let Some(branch) = short_ref_name.strip_prefix("heads/")
         && update.new.is_some()
     {
         let branch = printable(branch, MAX_SHOWN_CHARS);
         return Some(format!("{ONLY_MAIN}, not `{branch}`; to run that branch: `git push REMOTE {branch}:main`"));
     }
-    if let Some(tag) = below_refs.strip_prefix("tags/") {
+    if let Some(tag) = short_ref_name.strip_prefix("tags/") {
         let tag = printable(tag, MAX_SHOWN_CHARS);
         return Some(format!("{ONLY_MAIN}, not the tag `{tag}`; push with `--no-follow-tags` and without `--tags`"));
     }
     Some(format!("{ONLY_MAIN}, not `{}`", printable(&update.name, MAX_SHOWN_CHARS)))
 }
 
-/// Git writes an id of only zeros for a ref that does not exist.
+/// Converts an object id to a revision. Returns None for the all-zero id, which git writes for a ref that does not
+/// exist.
 fn revision_unless_zero(id: &str) -> Option<Revision> {
     if id.bytes().all(|byte| byte == b'0') { None } else { Some(Revision::new(id)) }
 }

@@ -12,7 +12,7 @@
 //!   contain the target, it touches the paths that differ from any parent.
 //! - If a push changes the rules or their signers, each of its commits counts as touching the files that contain the
 //!   rules. It does not matter how the content of these files changed.
-//! - A push that goes back (the target is no ancestor of the tip) is refused if it would change a path that a rule
+//! - A non-fast-forward push (the target is no ancestor of the tip) is refused if it would change a path that a rule
 //!   covers. The signatures on the old commits do not show who wants to go back.
 //! - New rules must cover the files that contain them, and the tip must satisfy the new rules for these files. This
 //!   way, a typing error cannot lock everybody out. The first push must satisfy its own rules, as if its tip had
@@ -40,7 +40,8 @@ use verify::SignatureVerifier;
 
 /// The maximum number of commits that are checked in one push. A larger push must be split.
 const MAX_COMMITS: usize = 1000;
-/// The time limit for all signatures of one push; each takes about 10 ms. The git of the pusher waits for a minute.
+/// The time limit for verifying all signatures of one push. Each takes about 10 ms, and the pusher's git waits for a
+/// minute.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(20);
 /// The maximum size of a file of signers; enough for thousands of keys.
 const MAX_SIGNERS_BYTES: usize = 1024 * 1024;
@@ -48,7 +49,7 @@ const MAX_SIGNERS_BYTES: usize = 1024 * 1024;
 const GPG_BEGIN_MARKER: &str = "-----BEGIN PGP PUBLIC KEY BLOCK-----";
 const GPG_END_MARKER: &str = "-----END PGP PUBLIC KEY BLOCK-----";
 
-/// The rules of a revision, with the content of its files of signers.
+/// The signature rules of a revision, with the keys of the signers that they name.
 #[derive(Debug, Clone, Default)]
 pub struct SignaturePolicy {
     rules: Vec<LoadedSignatureRule>,
@@ -72,8 +73,8 @@ impl SignaturePolicy {
         self.rules.is_empty()
     }
 
-    /// The parts of the rules that decide about signatures. If they differ between two revisions, the rules have
-    /// changed; the location of the rules does not matter.
+    /// A value for finding out whether the signature rules differ between two revisions. It holds each rule's paths,
+    /// required kind of signature and keys, but not where the rule is written.
     fn comparison_key(&self) -> Vec<(&[String], SignatureKind, &str, &str)> {
         let mut parts = Vec::new();
         for rule in &self.rules {
@@ -97,7 +98,7 @@ impl SignaturePolicy {
     }
 }
 
-/// The rules of a spec, and the location of its Cluster document.
+/// The signature rules of a revision's manifests, and the place where its Cluster document is written.
 #[derive(Debug, Clone, Copy)]
 pub struct PushedRules<'a> {
     pub rules: &'a [SignatureRule],
@@ -108,7 +109,7 @@ pub struct PushedRules<'a> {
 type TouchedPaths = BTreeSet<Vec<u8>>;
 
 impl Repo {
-    /// The rules of a revision, with the content of the files of signers in that revision.
+    /// Loads the signature rules of a revision, and reads the files of signers that they name from that revision.
     ///
     /// # Errors
     ///
@@ -150,7 +151,8 @@ impl Repo {
         Ok(policy)
     }
 
-    /// Why a push of `tip` onto `target` is refused because of its signatures. None: it is not refused.
+    /// Checks the signatures of a push of `tip` onto `target`. Returns the reason for refusing the push, or None if it
+    /// is accepted.
     ///
     /// Before the first push there is no `target`, and `target_rules` is empty.
     ///
@@ -212,12 +214,12 @@ impl Repo {
         if !rules_changed {
             return Ok(None);
         }
-        // Apply the new rules too, to make sure that the new signers can sign.
+        // The rules have changed. Check the tip against the new rules too, to make sure that the new signers can sign.
         if target.is_none() {
-            let violation = checker.check_commit(tip, &self.all_paths(tip)?, &tip_policy, PolicyOrigin::Pushed)?;
+            let violation = checker.first_violation(tip, &self.all_paths(tip)?, &tip_policy, PolicyOrigin::Pushed)?;
             return Ok(violation.map(SignatureRefusal::Violation));
         }
-        let violation = checker.check_commit(tip, &tip_policy.file_paths(), &tip_policy, PolicyOrigin::Pushed)?;
+        let violation = checker.first_violation(tip, &tip_policy.file_paths(), &tip_policy, PolicyOrigin::Pushed)?;
         Ok(violation.map(SignatureRefusal::ViolationOfNewRules))
     }
 
@@ -294,7 +296,7 @@ fn extract_armored_keys(text: &str) -> String {
     blocks.map(|(body, _)| format!("{GPG_BEGIN_MARKER}{body}{GPG_END_MARKER}\n")).collect()
 }
 
-/// Whether a rule comes from the target or from the push.
+/// Whether a signature rule comes from the cluster's current target or from the pushed commit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum PolicyOrigin {
     Target,
@@ -341,7 +343,7 @@ impl SignatureChecker<'_> {
             let mut touched = self.touched_paths(&git, &commit, target)?;
             touched.extend(changed_rule_files.iter().cloned());
             let revision = Revision::new(commit.id().to_string());
-            let Some(violation) = self.check_commit(&revision, &touched, policy, PolicyOrigin::Target)? else {
+            let Some(violation) = self.first_violation(&revision, &touched, policy, PolicyOrigin::Target)? else {
                 continue;
             };
             if rules_changed {
@@ -352,7 +354,8 @@ impl SignatureChecker<'_> {
         Ok(None)
     }
 
-    /// The commits that the push adds to the target, the oldest first. None: more than [`MAX_COMMITS`].
+    /// The commits that the push adds to the target, the oldest first. Returns None if there are more than
+    /// [`MAX_COMMITS`].
     fn commits_between<'g>(
         &self,
         git: &'g git2::Repository,
@@ -371,7 +374,8 @@ impl SignatureChecker<'_> {
         ids.into_iter().map(|id| git.find_commit(id).map_err(to_error)).collect::<Result<_, _>>().map(Some)
     }
 
-    /// The paths that a commit touches. For a merge, the module's rules say with which parents it is compared.
+    /// The paths that a commit changes. If exactly one parent of a merge contains `target`, the merge is compared with
+    /// that parent. Otherwise it is compared with all parents.
     fn touched_paths(
         &self,
         git: &git2::Repository,
@@ -401,8 +405,8 @@ impl SignatureChecker<'_> {
         Ok(touched)
     }
 
-    /// The first rule that a commit which touches these paths violates.
-    fn check_commit(
+    /// Checks the signature of a commit against each rule that covers a path in `touched`. Returns the first violation.
+    fn first_violation(
         &mut self,
         revision: &Revision,
         touched: &TouchedPaths,

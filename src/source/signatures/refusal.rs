@@ -5,7 +5,7 @@ use crate::CommitInfo;
 use hafen_model::{Origin, Revision, SignatureKind};
 use std::fmt;
 
-/// How many paths a refusal names.
+/// The most paths that the message about a refused push lists.
 const MAX_PATHS_SHOWN: usize = 3;
 
 const HELP_UNSIGNED: &str = "sign it (`git commit --amend -S --no-edit`; several: `git rebase --exec 'git commit \
@@ -52,7 +52,7 @@ pub(super) struct RuleViolation {
     pub paths: Vec<String>,
     pub rule_origin: Origin,
     pub required_kind: SignatureKind,
-    /// Why the commit's signature does not count. None: it has no signature.
+    /// Why the commit's signature is not trusted. None if the commit has no signature.
     pub untrusted_reason: Option<String>,
 }
 

@@ -21,16 +21,16 @@ use std::process::Stdio;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-/// Timeout of one run of a program. It computes for about a millisecond and uses no network.
+/// The timeout of one run of `ssh-keygen` or `gpg`. Each computes for about a millisecond and uses no network.
 const PROGRAM_TIMEOUT: Duration = Duration::from_secs(5);
-/// How many names are tried if a key is listed under several names.
+/// The most principals (signer names) that are tried if an SSH key is listed under several.
 const MAX_PRINCIPALS: usize = 8;
 /// The maximum size of a signature. With a long RSA key it has 1 KiB.
 const MAX_SIGNATURE_BYTES: usize = 64 * 1024;
 /// The maximum length, in characters, of a program's output in a message.
 const MAX_OUTPUT_CHARS: usize = 200;
 
-/// The signature of a commit.
+/// The result of verifying the signature of a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SignatureStatus {
     None,
@@ -54,8 +54,8 @@ impl fmt::Display for Signer {
     }
 }
 
-/// A temporary directory with the signers of one rule, in the formats of the programs. It is removed when this is
-/// dropped.
+/// Verifies signatures against the signers of one rule. It writes their keys for `ssh-keygen` and `gpg` to a temporary
+/// directory, which is removed when the verifier is dropped.
 pub(super) struct SignatureVerifier {
     repo: Repo,
     directory: PathBuf,
@@ -74,8 +74,8 @@ impl Drop for SignatureVerifier {
 impl SignatureVerifier {
     pub(super) fn new(repo: &Repo, rule_index: usize, ssh_signers: &str, gpg_keys: &str) -> Result<Self, SourceError> {
         static NEXT_ID: AtomicU64 = AtomicU64::new(0);
-        let number = NEXT_ID.fetch_add(1, Ordering::Relaxed);
-        let directory = repo.signatures_dir().join(format!("{}-{number}-{rule_index}", std::process::id()));
+        let verifier_id = NEXT_ID.fetch_add(1, Ordering::Relaxed);
+        let directory = repo.signatures_dir().join(format!("{}-{verifier_id}-{rule_index}", std::process::id()));
         let to_error = |error| SourceError::io("looking at signatures", &directory, error);
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&directory).map_err(to_error)?;
         let verifier = Self {
@@ -205,12 +205,12 @@ impl SignatureVerifier {
         stdin: Stdio,
         deadline: Instant,
     ) -> Result<ProgramOutput, SourceError> {
-        let remaining = deadline.saturating_duration_since(Instant::now()).min(PROGRAM_TIMEOUT);
-        let timeout_error = SourceError::TimedOut { command: "verify-commit", after: remaining };
-        if remaining.is_zero() {
+        let time_left = deadline.saturating_duration_since(Instant::now()).min(PROGRAM_TIMEOUT);
+        let timeout_error = SourceError::TimedOut { command: "verify-commit", after: time_left };
+        if time_left.is_zero() {
             return Err(timeout_error);
         }
-        run_isolated(program, args, &self.directory, stdin, remaining)?.ok_or(timeout_error)
+        run_isolated(program, args, &self.directory, stdin, time_left)?.ok_or(timeout_error)
     }
 
     fn write_file(&self, name: &str, bytes: &[u8]) -> Result<(), SourceError> {
@@ -259,11 +259,11 @@ fn parse_gpg_status(status: &str) -> Result<Signer, GpgSignatureError> {
     if let Some(key) = status_key_id(&lines, "NO_PUBKEY").or_else(|| status_key_id(&lines, "ERRSIG")) {
         return Err(GpgSignatureError::UnknownKey { key });
     }
-    let good = status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::NoVerdict)?;
-    let valid = status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::NoVerdict)?;
-    let name = good.split_once(' ').map_or("", |(_, name)| name);
+    let goodsig_arguments = status_arguments(&lines, "GOODSIG").ok_or(GpgSignatureError::NoVerdict)?;
+    let validsig_arguments = status_arguments(&lines, "VALIDSIG").ok_or(GpgSignatureError::NoVerdict)?;
+    let name = goodsig_arguments.split_once(' ').map_or("", |(_, name)| name);
     // The last word is the fingerprint of the primary key.
-    let key = valid.split(' ').next_back().unwrap_or_default();
+    let key = validsig_arguments.split(' ').next_back().unwrap_or_default();
     Ok(Signer { name: printable(name), key: printable(key) })
 }
 

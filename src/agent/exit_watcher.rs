@@ -1,14 +1,14 @@
 //! Reports at once when a main process of an instance ends, without polling.
 //!
-//! [`DeathWatches::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main
+//! [`ExitWatchers::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main
 //! processes and on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live
 //! on, and the cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining
 //! processes. An instance without processes, such as an address, is not watched. Instances that are systemd units are
 //! watched by `systemd`.
 //!
-//! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. An end is
-//! reported at once, then at most every [`MIN_EVENT_INTERVAL`], and is never lost. If process 1 reaps slowly, an end is
-//! reported twice: at once, and when the process id is free.
+//! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. The first exit
+//! is reported at once, later ones at most every [`MIN_EVENT_INTERVAL`], and none is lost. If process 1 reaps slowly,
+//! an exit is reported twice: at once, and when the process id is free.
 
 #![allow(unsafe_code, reason = "tokio trusts the caller to keep a file open")]
 
@@ -28,14 +28,15 @@ use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-/// Processes of one service end together. This delay of a few milliseconds turns them into one event.
-const DEBOUNCE: Duration = Duration::from_millis(3);
-/// The shortest time between two events of an instance. A service that forks and ends all the time then causes at most
-/// five monitors a second.
+/// The processes of one service often exit at almost the same time. This short delay merges their exits into one event.
+const DEBOUNCE_DELAY: Duration = Duration::from_millis(3);
+/// The shortest time between two [`ProcessDeath`] events of one instance. A service whose processes exit all the time
+/// then causes at most five monitors a second.
 const MIN_EVENT_INTERVAL: Duration = Duration::from_millis(200);
-/// How long an event waits until the parent of the ended process, mostly process 1, has reaped it.
+/// How long a [`ProcessDeath`] event is delayed until the exited process has been reaped, usually by process 1.
 const FIRST_REAP_TIMEOUT: Duration = Duration::from_millis(8);
-/// How long a second event then waits for the reaping. After this time there is no second event.
+/// If a process was still a zombie when its exit was reported, a second event is sent once it has been reaped. This is
+/// how long hafen waits for that.
 const SECOND_REAP_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REAP_PAUSE: Duration = Duration::from_millis(20);
 /// How many main processes of an instance are watched. Most services have one; `cgroup.events` covers the rest.
@@ -46,29 +47,33 @@ const MAX_MAIN_PROCESSES: usize = 256;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ProcessDeath {
     pub instance: InstanceId,
-    /// A text for operators.
+    /// Says which process ended, in words for operators.
     pub description: String,
 }
 
-/// The watches of this node, at most one per instance.
-pub struct DeathWatches {
+/// The tasks that wait for the processes of instances to exit, at most one task per instance.
+pub struct ExitWatchers {
     deaths: mpsc::Sender<ProcessDeath>,
     tasks: Mutex<BTreeMap<InstanceId, JoinHandle<()>>>,
 }
 
-impl DeathWatches {
+impl ExitWatchers {
     pub fn new(deaths: mpsc::Sender<ProcessDeath>) -> Self {
         Self { deaths, tasks: Mutex::default() }
     }
 
     /// Watches the processes in a cgroup. Replaces an earlier watch of the instance.
     pub fn watch_cgroup(&self, instance: &InstanceId, cgroup_dir: PathBuf) {
-        // Open the processes before this function returns, so that no later end is missed.
-        let watched = WatchedProcesses::open(&cgroup_dir);
-        self.replace_task(instance, report_deaths(instance.clone(), cgroup_dir, watched, self.deaths.clone()));
+        // Open the pidfds now and not in the task, so that an exit right after this function returns is not missed.
+        let watched_processes = WatchedProcesses::open(&cgroup_dir);
+        self.replace_task(
+            instance,
+            report_deaths(instance.clone(), cgroup_dir, watched_processes, self.deaths.clone()),
+        );
     }
 
-    /// Runs another kind of watch for an instance. `watch` gets the channel for its events.
+    /// Runs a custom task that waits for an instance to end, as for a systemd unit or a guest. `watch` gets the channel
+    /// on which it reports the end.
     pub fn watch_with<F>(&self, instance: &InstanceId, watch: impl FnOnce(mpsc::Sender<ProcessDeath>) -> F)
     where
         F: Future<Output = ()> + Send + 'static,
@@ -76,7 +81,7 @@ impl DeathWatches {
         self.replace_task(instance, watch(self.deaths.clone()));
     }
 
-    /// Ends the watch. Returns whether there was one.
+    /// Stops watching the processes of an instance. Returns whether they were being watched.
     pub fn unwatch(&self, instance: &InstanceId) -> bool {
         match self.lock().remove(instance) {
             Some(task) => {
@@ -99,7 +104,7 @@ impl DeathWatches {
     }
 }
 
-impl Drop for DeathWatches {
+impl Drop for ExitWatchers {
     fn drop(&mut self) {
         for task in self.lock().values() {
             task.abort();
@@ -109,20 +114,21 @@ impl Drop for DeathWatches {
 
 struct WatchedProcesses {
     main_pidfds: Vec<(i32, AsyncFd<OwnedFd>)>,
-    /// A main process that ended while the list was read.
+    /// A main process that had already exited when its pidfd was to be opened.
     exited_pid: Option<i32>,
     cgroup_events: Option<AsyncFd<File>>,
 }
 
 impl WatchedProcesses {
-    /// None: the cgroup has no processes.
+    /// Opens a pidfd for each main process of a cgroup. Returns None if there is no process to watch.
     fn open(cgroup_dir: &Path) -> Option<Self> {
         // Open the file before reading it: a later change then wakes the first wait.
         let cgroup_events = File::open(cgroup_dir.join("cgroup.events")).ok();
-        let populated = cgroup_events.as_ref().is_some_and(is_populated);
-        // A service in a login session leaves its cgroup empty.
-        let cgroup_events = if populated { cgroup_events } else { None };
-        // SAFETY: the file belongs to the AsyncFd, and is open for as long as that.
+        let has_processes = cgroup_events.as_ref().is_some_and(is_populated);
+        // `su` may have moved the service to a login session. The cgroup is then empty although the service runs, so
+        // only the pidfds are watched.
+        let cgroup_events = if has_processes { cgroup_events } else { None };
+        // SAFETY: the AsyncFd owns the file, so the file stays open as long as the AsyncFd exists.
         let cgroup_events =
             cgroup_events.and_then(|file| unsafe { AsyncFd::register_with_interest(file, Interest::PRIORITY) }.ok());
         let mut main_pidfds = Vec::new();
@@ -133,13 +139,13 @@ impl WatchedProcesses {
                 Err(_) => exited_pid = Some(pid),
             }
         }
-        if !populated && exited_pid.is_none() && main_pidfds.is_empty() {
+        if !has_processes && exited_pid.is_none() && main_pidfds.is_empty() {
             return None;
         }
         Some(Self { main_pidfds, exited_pid, cgroup_events })
     }
 
-    /// Waits for the first end. Returns the main process that ended, or None if the last process of the cgroup ended.
+    /// Waits until a main process exits, and returns its id. Returns None if the cgroup became empty first.
     async fn wait_for_exit(&self) -> Option<i32> {
         if self.exited_pid.is_some() {
             return self.exited_pid;
@@ -188,32 +194,32 @@ fn is_populated(mut file: &File) -> bool {
 async fn report_deaths(
     instance: InstanceId,
     cgroup_dir: PathBuf,
-    watched: Option<WatchedProcesses>,
+    watched_processes: Option<WatchedProcesses>,
     deaths: mpsc::Sender<ProcessDeath>,
 ) {
-    let mut watched = watched;
+    let mut watched_processes = watched_processes;
     let mut last_reported_at: Option<Instant> = None;
-    while let Some(current) = watched {
-        let pid = current.wait_for_exit().await;
+    while let Some(current_processes) = watched_processes {
+        let pid = current_processes.wait_for_exit().await;
         let ended_at = Instant::now();
-        tokio::time::sleep(DEBOUNCE).await;
+        tokio::time::sleep(DEBOUNCE_DELAY).await;
         if let Some(last_reported_at) = last_reported_at {
             tokio::time::sleep_until(last_reported_at + MIN_EVENT_INTERVAL).await;
         }
-        let reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
-        // Watch again before the event is sent, so that no end in between is missed.
-        watched = WatchedProcesses::open(&cgroup_dir);
-        let remaining = pids_in(&cgroup_dir).len();
+        let is_reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
+        // Open the remaining processes before the event is sent, so that no exit in between is missed.
+        watched_processes = WatchedProcesses::open(&cgroup_dir);
+        let remaining_count = pids_in(&cgroup_dir).len();
         let what = match pid {
-            Some(pid) => format!("main process {pid} ended; {remaining} left"),
-            None => format!("the last process ended; {remaining} left"),
+            Some(pid) => format!("main process {pid} ended; {remaining_count} left"),
+            None => format!("the last process ended; {remaining_count} left"),
         };
         tracing::info!(%instance, what, after_ms = ended_at.elapsed().as_millis() as u64, "a process of an instance ended");
         let death = ProcessDeath { instance: instance.clone(), description: what };
         if deaths.send(death.clone()).await.is_err() {
             return;
         }
-        if !reaped && wait_until_reaped(pid, SECOND_REAP_TIMEOUT).await && deaths.send(death).await.is_err() {
+        if !is_reaped && wait_until_reaped(pid, SECOND_REAP_TIMEOUT).await && deaths.send(death).await.is_err() {
             return;
         }
         last_reported_at = Some(Instant::now());
@@ -255,12 +261,12 @@ mod tests {
         assert!(WatchedProcesses::open(&cgroup_dir).is_none(), "nothing to watch in an empty one");
         let mut child = Command::new("sleep").arg("60").spawn().unwrap();
         cgroup.procs_file.write_all(child.id().to_string().as_bytes()).unwrap();
-        let watched = WatchedProcesses::open(&cgroup_dir).unwrap();
-        assert!(tokio::time::timeout(Duration::from_millis(20), watched.wait_until_empty()).await.is_err());
+        let watched_processes = WatchedProcesses::open(&cgroup_dir).unwrap();
+        assert!(tokio::time::timeout(Duration::from_millis(20), watched_processes.wait_until_empty()).await.is_err());
         child.kill().unwrap();
-        tokio::time::timeout(Duration::from_secs(5), watched.wait_until_empty()).await.unwrap();
+        tokio::time::timeout(Duration::from_secs(5), watched_processes.wait_until_empty()).await.unwrap();
         child.wait().unwrap();
-        drop(watched);
+        drop(watched_processes);
         cgroups.remove(&instance);
         assert!(!cgroup_dir.exists());
     }
