@@ -1,24 +1,26 @@
-//! Sentences that released versions store or send, and from which hafen must read something back.
+//! Messages that released versions store or send as plain strings, and that hafen must parse again.
 //!
-//! Their stored form has no other field for that information, and nodes of different versions exchange them. So their
-//! wording never changes, and only this module writes and parses them. All other messages may be reworded freely.
+//! The stored format has no separate field for the information in them, and nodes of different versions exchange them.
+//! So their wording never changes, and only this module writes and parses them. All other messages may be reworded
+//! freely.
 
 use crate::{ActionKind, NodeId, ResourceId, Revision};
 use std::fmt;
 use std::time::Duration;
 
-/// The text of the probe that the log records when a claim is released.
+/// When a claim is released, the state records a probe result with this text.
 pub const RELEASED_PROBE_TEXT: &str = "stopped";
 
-/// The text to report for a probe with this output. The output of an agent must not look like a release.
+/// Turns an agent's output into the text of a probe report. Output that equals [`RELEASED_PROBE_TEXT`] gets a full
+/// stop, so that it is not mistaken for the release of a claim.
 pub fn probe_text(output: String) -> String {
     if output == RELEASED_PROBE_TEXT { output + "." } else { output }
 }
 
-/// The words with which the text of a probe or a monitor refers to the node that it is from.
+/// The phrase by which the message of a probe or monitor refers to the node on which it ran.
 pub const THIS_NODE: &str = "this node";
 
-/// Rewrites a text from a node for readers on other nodes.
+/// Replaces "this node" in a message with the node's name, so that the message makes sense on other nodes.
 pub fn with_node_name(text: &str, node: &NodeId) -> String {
     text.replace(THIS_NODE, node.as_str())
 }
@@ -27,18 +29,19 @@ pub fn with_node_name(text: &str, node: &NodeId) -> String {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Advice<'a> {
     pub problem: &'a str,
-    /// To be run on the node that the text is from. None: no single command helps.
+    /// The command that fixes the problem, to be run on the node that was probed. None: no single command helps.
     pub command: Option<&'a str>,
 }
 
 impl<'a> Advice<'a> {
-    const BEFORE_COMMAND: &'static str = ": run `";
-    const AFTER_COMMAND: &'static str = "` on this node";
+    const COMMAND_PREFIX: &'static str = ": run `";
+    const COMMAND_SUFFIX: &'static str = "` on this node";
 
-    /// Any text that was not written here, such as the output of an agent, has no command.
+    /// Splits a probe's message into the problem and the command. Any other string, such as an agent's output, becomes
+    /// a problem without a command.
     pub fn parse(text: &'a str) -> Self {
-        if let Some(rest) = text.strip_suffix(Self::AFTER_COMMAND)
-            && let Some((problem, command)) = rest.rsplit_once(Self::BEFORE_COMMAND)
+        if let Some(rest) = text.strip_suffix(Self::COMMAND_SUFFIX)
+            && let Some((problem, command)) = rest.rsplit_once(Self::COMMAND_PREFIX)
             && !command.contains('`')
         {
             return Self { problem, command: Some(command) };
@@ -50,7 +53,7 @@ impl<'a> Advice<'a> {
 impl fmt::Display for Advice<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.command {
-            Some(command) => write!(f, "{}{}{command}{}", self.problem, Self::BEFORE_COMMAND, Self::AFTER_COMMAND),
+            Some(command) => write!(f, "{}{}{command}{}", self.problem, Self::COMMAND_PREFIX, Self::COMMAND_SUFFIX),
             None => f.write_str(self.problem),
         }
     }
@@ -65,12 +68,12 @@ pub struct FailureText<'a> {
 }
 
 impl<'a> FailureText<'a> {
-    /// The stored text for the claim with this key.
+    /// Formats the failure message for the claim with this key, as it is stored in the state.
     pub fn format(self, key: &impl fmt::Display) -> String {
         format!("{} of {key} {}", self.action, self.outcome)
     }
 
-    /// None: the text is not about an action under the claim with this key.
+    /// Parses a stored failure message. Returns `None` if it is not about an action under the claim with this key.
     pub fn parse(text: &'a str, key: &impl fmt::Display) -> Option<Self> {
         let (name, outcome) = text.split_once(&format!(" of {key} "))?;
         let action = ActionKind::ALL.into_iter().find(|action| action.to_string() == name)?;
@@ -78,7 +81,8 @@ impl<'a> FailureText<'a> {
     }
 }
 
-/// The text of a [`Reason::NoNode`](crate::Reason::NoNode) for a resource that must run with a missing one.
+/// The text of a [`Reason::NoNode`](crate::Reason::NoNode) for a resource whose mandatory colocation partner is
+/// missing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingPartner {
     pub partner: ResourceId,
@@ -89,14 +93,14 @@ pub struct MissingPartner {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PartnerState {
     RunsNowhere,
-    /// It does not run on the node that was chosen for its dependant.
+    /// The partner does not run on the node that was chosen for the dependent resource.
     NotOnNode,
 }
 
 impl MissingPartner {
     const PREFIX: &'static str = "it must run with ";
 
-    /// None: the resource has no node for another reason.
+    /// Parses the text of a `Reason::NoNode`. Returns `None` if that text is not about a missing colocation partner.
     pub fn parse(text: &str) -> Option<Self> {
         let (partner, _) = text.strip_prefix(Self::PREFIX)?.split_once(',')?;
         let candidates = [PartnerState::RunsNowhere, PartnerState::NotOnNode];
@@ -125,14 +129,16 @@ pub enum SuspicionCause {
 }
 
 impl SuspicionCause {
-    /// None: the node is suspect for another reason.
+    /// Parses the stored reason of a suspicion. Returns `None` if it is not one of these causes, such as a lag behind
+    /// the log.
     pub fn parse(text: &str) -> Option<Self> {
-        let time = Duration::from_millis(text.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default());
+        let parsed_duration =
+            Duration::from_millis(text.split(' ').find_map(|word| word.parse().ok()).unwrap_or_default());
         let causes = [
-            Self::NotHeard { silence: time },
+            Self::NotHeard { silence: parsed_duration },
             Self::NeverHeard,
-            Self::PowerReadsOff { silence: time },
-            Self::HearsTooFewVoters { duration: time },
+            Self::PowerReadsOff { silence: parsed_duration },
+            Self::HearsTooFewVoters { duration: parsed_duration },
         ];
         causes.into_iter().find(|cause| cause.to_string() == text)
     }
@@ -153,12 +159,13 @@ impl fmt::Display for SuspicionCause {
     }
 }
 
-/// The text of the event for a new target.
+/// The text of the event that records that the cluster follows a new commit.
 pub fn new_target_event(revision: &Revision, actor: &str) -> String {
     format!("following {} ({actor})", revision.short())
 }
 
-/// The abbreviated revision in a text of [`new_target_event`]. None: it is another text.
+/// Extracts the abbreviated commit id from a string that [`new_target_event`] produced. Returns `None` for any other
+/// string.
 pub fn revision_of_new_target_event(text: &str) -> Option<&str> {
     text.strip_prefix("following ")?.split(' ').next()
 }
@@ -168,7 +175,7 @@ pub fn override_event(actor: &str, description: &str) -> String {
     format!("{actor}: {description}")
 }
 
-/// Whether this is a text of [`override_event`] for this operator.
+/// Whether [`override_event`] produced this string for the operator `actor`.
 pub fn is_override_event_by(text: &str, actor: &str) -> bool {
     text.starts_with(&override_event(actor, ""))
 }

@@ -1,4 +1,4 @@
-//! Findings: an error or a warning about a manifest, its place, and a suggestion.
+//! Findings: an error or a warning about a manifest, with its file and line and a suggestion.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -28,10 +28,10 @@ impl fmt::Display for Severity {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 #[serde(rename_all = "camelCase")]
 pub struct Diagnostic {
-    /// `HA` and four digits. `hafen explain CODE` explains it.
+    /// The code of the finding: `HA` and four digits. `hafen explain CODE` explains it.
     pub code: String,
     pub severity: Severity,
-    /// Relative to the root of the manifests.
+    /// The path of the file, relative to the root of the manifests.
     pub file: String,
     pub line: u32,
     pub column: u32,

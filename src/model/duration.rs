@@ -51,15 +51,15 @@ fn parse_millis(text: &str) -> Result<u64, DurationError> {
 
 /// Writes a duration so that [`parse`] reads the same value, to the millisecond.
 pub fn format(duration: Duration) -> String {
-    let mut ms = duration.as_millis() as u64;
-    if ms == 0 {
+    let mut remaining_ms = duration.as_millis() as u64;
+    if remaining_ms == 0 {
         return "0s".into();
     }
     let mut text = String::new();
     for (name, unit_ms) in UNITS.iter().rev() {
-        if ms >= *unit_ms {
-            text += &format!("{}{name}", ms / unit_ms);
-            ms %= unit_ms;
+        if remaining_ms >= *unit_ms {
+            text += &format!("{}{name}", remaining_ms / unit_ms);
+            remaining_ms %= unit_ms;
         }
     }
     text

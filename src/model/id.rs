@@ -57,12 +57,13 @@ string_id!(
     DeviceId
 );
 string_id!(
-    /// The name of a guest's disk in the cluster: `GUEST-NAME`, of the guest for which it was made.
+    /// The cluster-wide name of a guest's disk: the name of the guest for which it was created, `-`, and the disk's
+    /// name in that guest.
     DiskId
 );
 string_id!(
-    /// One boot of a machine: the kernel's random boot id (`/proc/sys/kernel/random/boot_id`), and the number of the
-    /// machine.
+    /// Identifies one boot of a machine. It consists of the kernel's random boot id (`/proc/sys/kernel/random/boot_id`)
+    /// and the serial number that the cluster gave the machine when it was added.
     BootId
 );
 string_id!(
@@ -77,18 +78,22 @@ impl Revision {
     }
 }
 
-/// Separates a boot from the number of its machine.
+/// In a [`BootId`], separates the kernel's boot id from the machine's serial number.
 const MACHINE_SEPARATOR: char = '+';
 
 impl BootId {
-    /// This boot, on the machine with this number. The cluster numbers the machines that join. If a second machine
-    /// joins under the name of an earlier one, its number is higher. Machines that joined before there were numbers
-    /// have 0.
-    pub fn with_machine_number(&self, machine: u64) -> Self {
-        if machine == 0 { self.clone() } else { Self::new(format!("{self}{MACHINE_SEPARATOR}{machine:x}")) }
+    /// Appends a machine's serial number to this boot id. The cluster numbers machines as they are added, so a
+    /// replacement machine has a higher number than the earlier one with the same node name. Machines that older
+    /// versions added have the number 0, which is not appended.
+    pub fn with_machine_number(&self, machine_number: u64) -> Self {
+        if machine_number == 0 {
+            self.clone()
+        } else {
+            Self::new(format!("{self}{MACHINE_SEPARATOR}{machine_number:x}"))
+        }
     }
 
-    /// The boot without the number of its machine, and that number.
+    /// Splits this id into the kernel's boot id and the machine's serial number. The number is 0 if the id has none.
     pub fn split_machine_number(&self) -> (&str, u64) {
         if let Some((boot, number)) = self.0.rsplit_once(MACHINE_SEPARATOR)
             && let Ok(number) = u64::from_str_radix(number, 16)
@@ -102,7 +107,8 @@ impl BootId {
         self.split_machine_number().1
     }
 
-    /// Whether both are the same boot of one machine. If the machine joined again without a reboot, its numbers differ.
+    /// Whether both ids have the same kernel boot id. Their machine numbers differ if the machine was added to the
+    /// cluster again without a reboot.
     pub fn is_same_boot(&self, other: &Self) -> bool {
         self.split_machine_number().0 == other.split_machine_number().0
     }
@@ -124,8 +130,8 @@ macro_rules! number_id {
 }
 
 number_id!(
-    /// The number of a claim's grant. Numbers never repeat in the life of a cluster, not even after a resource was
-    /// removed and added again. Agents receive theirs as `HAFEN_EPOCH`.
+    /// A unique number that a claim gets when it is granted. Epochs never repeat in the life of a cluster, not even
+    /// after a resource was removed and added again. Agents receive theirs as `HAFEN_EPOCH`.
     Epoch
 );
 number_id!(
@@ -133,7 +139,7 @@ number_id!(
     LogIndex
 );
 number_id!(
-    /// One attempt to switch off one boot of a node.
+    /// Identifies one attempt to fence one boot of a node.
     AttemptId
 );
 number_id!(
@@ -141,7 +147,7 @@ number_id!(
     OverrideId
 );
 
-/// A boot and the number of the daemon's start on it. If a daemon restarts on the same boot, that is a new incarnation.
+/// Identifies one run of a node's daemon. A restart of the daemon begins a new incarnation, even on the same boot.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 pub struct Incarnation {
     pub boot: BootId,
@@ -155,8 +161,8 @@ impl fmt::Display for Incarnation {
     }
 }
 
-/// One copy of a resource. A plain resource has exactly one copy, without a number; the copies of a clone are numbered
-/// from 0.
+/// Identifies an instance. A plain resource has exactly one instance, without a number. The replicas of a clone are
+/// numbered from 0.
 ///
 /// Written `db` or `db:0`, in JSON too.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -233,7 +239,7 @@ impl fmt::Debug for Digest {
         write!(f, "{}", self.short())
     }
 }
-/// A text that is not the hexadecimal form of a [`Digest`].
+/// The error for a string that is not the hexadecimal form of a [`Digest`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` is not a SHA-256 digest (64 hex digits)")]
 pub struct ParseDigestError(String);

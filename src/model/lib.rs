@@ -1,7 +1,7 @@
 //! The basic types of hafen, which all other modules use.
 //!
-//! Answers: what is a node, a resource, a role, a constraint, an action, an outcome, a diagnostic. Input → output:
-//! none; these are values. The only code here parses and formats single words.
+//! It defines nodes, resources, roles, constraints, agent actions, their outcomes, and findings. These are plain
+//! values, with small helpers that parse, format and compare them.
 //!
 //! Invariants: a [`Spec`] that `manifest::load` builds without errors is valid: every reference in it resolves,
 //! durations are positive, names match the grammar. Later code does not check this again.
@@ -74,6 +74,6 @@ pub use spec::{Kind, ObjectRef, Origin, Spec};
 pub use text::parse_error::{DurationError, ParseError, ParseErrorKind};
 pub use watchdog::{LeaseInequality, LeaseTiming, WatchdogInfo, WatchdogKind};
 
-// Released versions used these paths.
+// Keep the module paths that earlier releases exported.
 #[doc(hidden)]
 pub use {git::signing, secrets as sealed};

@@ -1,4 +1,5 @@
-//! The text of an identifier. Maps compare names all the time, so a comparison rarely reads the text.
+//! The string type inside identifiers. Maps compare identifiers very often, so most comparisons use only a cached
+//! prefix.
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::cmp::Ordering;
@@ -9,10 +10,11 @@ use std::sync::Arc;
 /// The number of bytes in [`IdText::prefix`].
 const PREFIX_BYTES: usize = size_of::<u64>();
 
-/// A shared text that is ordered, hashed and stored like a `str`.
+/// A reference-counted string that is ordered, hashed and serialized like a `str`.
 #[derive(Clone, Default)]
 pub(super) struct IdText {
-    /// The first bytes, filled up with zeros, as a number that has their order.
+    /// The first eight bytes of the string, padded with zeros, as a big-endian integer. Comparing these integers gives
+    /// the same order as comparing the bytes.
     prefix: u64,
     text: Arc<str>,
 }

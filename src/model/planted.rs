@@ -1,4 +1,4 @@
-//! Faults that are built in on purpose, to test that the simulator's checkers find them.
+//! Deliberate bugs for mutation testing. They verify that the simulator's checkers find such bugs.
 //!
 //! A fault can be switched on only in a build with the cargo feature `mutants`, which no released build has. Without
 //! the feature [`planted`] is the constant false and costs nothing. `sim::mutants` lists which checker must find which
@@ -24,7 +24,7 @@ macro_rules! faults {
 faults! {
     /// A claim is granted although the limit is reached.
     GrantedPastLimit,
-    /// A promotion is granted although another copy is promoted.
+    /// A promotion is granted although another replica is promoted.
     PromotedPastLimit,
     /// Commands on a claim are accepted with any epoch.
     KeyWithoutEpoch,
@@ -44,19 +44,19 @@ faults! {
     ClearedInFence,
     /// The leader alone decides that a node is suspect, without a majority of voters.
     SuspectedByOne,
-    /// Any answer of a device to an early power reading counts as "off".
+    /// Any answer of a device to the power check of a node that has just fallen silent counts as "off".
     EarlyLookAlwaysOff,
     /// A fencing attempt that passed its deadline counts as a success.
     OverdueIsOff,
-    /// A fencing attempt succeeds with the first device of its level.
+    /// A fencing attempt succeeds with the first device of its fencing level.
     OneDeviceOfLevel,
     /// A node continues to act under a claim after it proposed to release that claim.
     ActsAfterRelease,
-    /// A daemon acts before the log entry of its own join is applied.
+    /// A daemon runs agents before its own `Join` command is applied.
     ActsBeforeJoin,
-    /// When a daemon restarts, the claims of its earlier incarnation are deleted.
+    /// When a daemon restarts, the claims of the previous daemon process are deleted.
     JoinDropsClaims,
-    /// A restarted daemon does not end the running operations of its earlier incarnation.
+    /// A restarted daemon does not end the operations that the previous daemon process left running.
     AdoptsWithoutJournal,
     /// A stop uses the parameters from git instead of those that the start used.
     StopsWithNewParams,
@@ -66,11 +66,11 @@ faults! {
     StaleAssignment,
     /// An instance starts although a resource that must run before it does not run.
     OrderIgnored,
-    /// A host acknowledges an entry before it is on disk.
+    /// A node acknowledges a log entry before the entry is on disk.
     AcknowledgedBeforeSync,
-    /// A host with an old disk votes.
+    /// A node votes although its disk was restored to an older state.
     OldDiskVotes,
-    /// The agreed time follows the wall clock.
+    /// The cluster's agreed time follows every jump of the wall clock.
     WallClockBelieved,
     /// A refused command still changes the state.
     RefusalLeavesTrace,
@@ -80,7 +80,7 @@ faults! {
     BurntKeepsClaims,
     /// A refused proposal is repeated at once, without a pause and without end.
     RefusedSpins,
-    /// A start does not wait until the other copies of the clone are notified.
+    /// A start does not wait until the other replicas of the clone are notified.
     StartsUntold,
     /// A node without a quorum keeps resources running that require one.
     KeepsWithoutQuorum,
@@ -92,13 +92,13 @@ faults! {
     NotRunFails,
     /// A claim is released although processes of an interrupted operation are still alive.
     LeftoversReleased,
-    /// A node that learned of a newer generation of the cluster continues in the old one.
+    /// A node keeps running services after it has learned that `hafen recover` continued the cluster without it.
     OldGenerationGoesOn,
     /// Files are put in place without their check.
     FilesUnchecked,
-    /// Files count as loaded by their service before they are renamed.
+    /// New configuration files count as loaded by their service before they are renamed into place.
     TakenTooEarly,
-    /// Reports that a node made before its disk went back in time still count.
+    /// Reports that a node made before its disk was restored to an older state still count.
     OldReadingsCount,
     /// A node whose heartbeats arrive counts as online, however far it is behind the log.
     HeardIsOnline,
@@ -108,57 +108,58 @@ faults! {
     FenceHitsNextBoot,
     /// A failed migration stops the instance that still runs on the source node.
     FailedMoveStops,
-    /// A node is fenced because an optional move failed.
+    /// A node is fenced because the clean-up after an optional migration failed.
     WishFences,
     /// Time that passes during maintenance counts towards the proof that a node is off.
     MaintenanceElapses,
-    /// The agreed time follows only the leader's clock.
+    /// The cluster's agreed time follows the leader's clock alone, instead of the clocks of a majority.
     OneClockCounts,
-    /// A clone keeps the limits that it had when its copies were started, even after git changed them.
+    /// A clone keeps the limits that it had when its replicas were started, even after git changed them.
     OldLimitsCount,
     /// Failures under an earlier definition of a resource still count after the definition changed.
     FailuresOutliveChange,
-    /// A guest resumes at the target of a move as soon as it has arrived.
+    /// A migrating guest resumes on the destination node as soon as it has arrived, which is too early.
     ResumedEarly,
-    /// A guest counts as moved because its process has left the source, however `virsh` ended.
+    /// A guest counts as migrated because its process is gone from the source node, even if `virsh` failed.
     MigratedByMissingProcess,
-    /// DRBD goes on allowing two primaries after a move.
+    /// DRBD still allows two primaries after a live migration has ended.
     TwoPrimariesLeft,
-    /// Writes continue without a record that the other copy of a disk is behind.
+    /// Writes continue without a record that the other disk replica is behind.
     BehindForgotten,
     /// A disk that has gone missing is created again.
     MissingDiskMadeAnew,
-    /// A replica stays in sync although its `promoteIf` says no while the primary serves.
+    /// A replica still counts as in sync although its `promoteIf` fails while the primary is healthy.
     DoubtIgnored,
-    /// A replica stays in sync while its node is suspect.
+    /// A replica still counts as in sync while its node is suspect.
     SuspectStaysInSync,
-    /// The previous primary rejoins by itself after a loss was accepted.
+    /// The previous primary rejoins automatically after an operator has accepted the loss of its data.
     RejoinAfterLoss,
-    /// Replicas stay in sync while a commit has removed their `promoteIf`.
+    /// Replicas still count as in sync while a commit has removed their `promoteIf`.
     OldRecordReturns,
     /// A renamed resource does not know which of its replicas has the data.
     RenameForgetsReplicas,
-    /// A maintenance or a stop stays with the previous name of a renamed resource or group.
+    /// A maintenance or stop override keeps the old name of a renamed resource or group, and so loses its effect.
     RenameEndsOverride,
-    /// The automatic rollback passes none of the checks of a push.
+    /// The automatic rollback skips the checks that a push must pass.
     RollbackUnchecked,
     /// A commit counts as good although a maintenance kept it from running.
     UntriedIsGood,
-    /// The files of a Files document leave a node before their service has stopped there.
+    /// The files of a Files document are removed from a node before their service has stopped there.
     FilesLeaveEarly,
-    /// An adopted disk is made again, because an earlier attempt to make it has left its mark.
+    /// An existing disk that hafen has adopted is created again, because a marker from an earlier try to create it is
+    /// left.
     AdoptedDiskRemade,
     /// The failed stops of one resource fence one node after the other.
     FailedStopFencesAgain,
     /// A failed stop fences a node without which the others have no quorum.
     FailedStopLosesQuorum,
-    /// A new machine stands for election while it replays the memberships from before its join.
+    /// A newly added node stands for election while it still replays Raft memberships from before it was added.
     StandsBeforeJoin,
-    /// A service that must move takes its room before the running services have theirs.
+    /// A service that must move takes capacity on a node before the services that already run there have got theirs.
     MovedServiceEvicts,
-    /// A service may have the address of a node.
+    /// A service is allowed to use the IP address of a node.
     NodeAddressAccepted,
-    /// A live migration begins before its target has read its own claim.
+    /// A live migration begins before the destination node has applied its own claim.
     MovesBeforeClaimIsRead,
 }
 
@@ -199,15 +200,15 @@ mod switched {
     use std::cell::Cell;
 
     thread_local! {
-        static ON: Cell<Option<Planted>> = const { Cell::new(None) };
+        static PLANTED_FAULT: Cell<Option<Planted>> = const { Cell::new(None) };
     }
 
     /// Switches one fault on, only in this thread. None switches it off.
     pub fn plant(fault: Option<Planted>) {
-        ON.set(fault);
+        PLANTED_FAULT.set(fault);
     }
 
     pub fn planted(fault: Planted) -> bool {
-        ON.get() == Some(fault)
+        PLANTED_FAULT.get() == Some(fault)
     }
 }

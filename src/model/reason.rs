@@ -6,20 +6,20 @@ use super::{InstanceId, NodeId, ResourceId, Role};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// One reason, as data. `Display` gives its text.
+/// Why an instance runs where it does, or why an action waits. `Display` gives the text for operators.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Reason {
     /// The instance runs where it should.
     InPlace,
-    /// This is the best node for the instance.
+    /// The instance is placed on the node that suits it best.
     Placed,
-    /// Another node is better now.
+    /// The instance moves away from the node `from`, because another node suits it better now.
     BetterNode { from: NodeId },
     /// The instance's node is lost.
     NodeLost { node: NodeId },
     /// The instance's node is being drained.
     Draining { node: NodeId },
-    /// An operator asked for this with an override.
+    /// An operator requested the action with an override.
     Override { by: String, reason: String },
     /// The instance failed too often on this node.
     Threshold { node: NodeId, failures: u32 },
@@ -31,11 +31,11 @@ pub enum Reason {
     Follows { other: ResourceId },
     /// The resource is no longer in git.
     Removed,
-    /// `targetRole` asks for this role.
+    /// The resource's `targetRole` requires the action.
     TargetRole,
-    /// More copies run than are allowed.
+    /// More instances of the resource run than are allowed.
     MultipleActive,
-    /// This node is being powered off.
+    /// The action waits while `node` is being fenced.
     Fencing { node: NodeId },
     /// No device has powered this node off so far. Fencing is tried again.
     FencingFailed { node: NodeId, why: String },
@@ -43,9 +43,9 @@ pub enum Reason {
     NotProvenOff { node: NodeId, why: String },
     /// The probes of this node are not finished, so it is unknown what runs there.
     NotProbed { node: NodeId },
-    /// This instance must reach the role first; None: it must come first.
+    /// The action waits until `instance` has reached `role`. Without a role, it waits for that instance's own action.
     After { instance: InstanceId, role: Option<Role> },
-    /// No node may run the resource. Only [`MissingPartner`] may be read back from the text.
+    /// No node may run the resource. Code must not parse `why`, except with [`MissingPartner::parse`].
     NoNode { why: String },
     /// This part of the cluster has no quorum.
     NoQuorum,
@@ -61,20 +61,21 @@ pub enum Reason {
     SameAs { old: ResourceId },
     /// This site does not hold a ticket that the resource needs.
     NoTicket { ticket: String },
-    /// This version plans for this kind or requirement, but does not run it.
+    /// The resource uses a feature, named in `what`, that this version of hafen can plan but cannot run.
     NotInThisVersion { what: String },
-    /// This copy of the clone must be notified first (`notify: true`).
+    /// The action waits until this replica of the clone has been notified (`notify: true`).
     Told { instance: InstanceId },
     /// The instance runs on a node where the cluster did not start it, and `driftPolicy: Report` leaves it there.
     Drift { node: NodeId },
     /// The instance's files changed.
     FilesChanged,
-    /// The copy runs, but its `rejoin` has not run since another copy was promoted.
+    /// The replica runs, but its `rejoin` command has not run since another replica was promoted.
     Rejoins,
 }
 
 impl Reason {
-    /// No node may run an instance, because a resource that it must run with is missing.
+    /// The reason for an instance that no node may run, because its mandatory colocation partner does not run where it
+    /// is needed.
     pub fn colocation_partner_missing(partner: &ResourceId, state: PartnerState) -> Self {
         Self::NoNode { why: MissingPartner { partner: partner.clone(), state }.to_string() }
     }
@@ -88,7 +89,8 @@ impl Reason {
         }
     }
 
-    /// Why nothing proves that a node is off, in words that follow its name.
+    /// Explains why a node is not proven off, as the rest of a sentence that begins with the node's name. Returns
+    /// `None` for other kinds of reasons.
     pub fn unproven_off_message(&self) -> Option<String> {
         match self {
             Self::FencingFailed { why, .. } => Some(format!("could not be powered off ({why}), it is tried again")),

@@ -1,12 +1,12 @@
 //! Faults that a simulation injects, and scenarios with their expected results, as manifests describe them.
 //!
-//! These are only values. `whatif` works out the results.
+//! This module only defines the data. The crate `whatif` simulates the scenarios.
 
 use super::{DeviceId, NodeId, OpName, Origin, ResourceId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-/// A fault, or a repair, that reaches a cluster from outside.
+/// A fault or a repair that a simulation applies to the cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ScenarioFault {
     /// The node loses its power and stays off.
@@ -34,7 +34,7 @@ pub enum ScenarioFault {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FailedOperation {
     pub resource: ResourceId,
-    /// `Monitor`, `Start`, `Stop`, `Promote` or `Demote`.
+    /// The operation that fails: `Monitor`, `Start`, `Stop`, `Promote` or `Demote`.
     pub operation: OpName,
     pub node: NodeId,
 }
@@ -77,12 +77,13 @@ pub struct Scenario {
     pub expect: ScenarioExpectation,
 }
 
-/// The expected result. Fields that are not set are not checked.
+/// The expected result of a scenario. Fields that are not set are not checked.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScenarioExpectation {
-    /// By resource, group or clone: the exact set of nodes on which it must run.
+    /// For each listed resource, group or clone: exactly the nodes on which it must run.
     pub placed: BTreeMap<ResourceId, BTreeSet<NodeId>>,
-    /// By promotable clone, or by the resource that it copies: the exact set of nodes on which it must be promoted.
+    /// For each listed promotable clone: exactly the nodes on which it must be promoted. The key may also be the cloned
+    /// resource.
     pub promoted: BTreeMap<ResourceId, BTreeSet<NodeId>>,
     /// The exact set of resources that should run and can run nowhere.
     pub unplaced: Option<BTreeSet<ResourceId>>,

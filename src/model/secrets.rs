@@ -20,7 +20,7 @@ pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 /// The secrets of one resource or fencing device, by parameter name.
 pub type SecretRefs = BTreeMap<String, SecretRef>;
 
-/// One secret.
+/// A reference to one secret: the path of a file, or an encrypted value.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SecretRef {
     /// Path of a file on the node that runs the agent.
@@ -34,7 +34,7 @@ pub enum SecretRef {
 /// A secret that the daemon itself needs: a file with the same path on every node.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SecretFile {
-    /// Absolute path. Its first line is the secret.
+    /// The absolute path of the file. The file's first line is the secret.
     pub file: String,
 }
 
@@ -66,20 +66,22 @@ pub struct SopsSecret {
     pub file: String,
     /// The path of keys to the value, joined by dots.
     pub key: String,
-    /// None in an exported state; then nobody can decrypt the value.
+    /// The parts of the SOPS file that are needed to decrypt the value. None in an exported state, so that nobody can
+    /// decrypt it there.
     pub document: Option<Arc<SopsDocument>>,
 }
 
 /// The parts of a SOPS file that are needed to decrypt one value and to check that no value was changed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SopsDocument {
-    /// In the order of the file, because the authentication code depends on the order.
+    /// All values of the SOPS file, in their original order. The message authentication code (MAC) depends on that
+    /// order.
     pub values: Vec<SopsValue>,
-    /// `sops.mac`, encrypted.
+    /// The encrypted message authentication code, from the field `sops.mac`.
     pub mac: String,
-    /// `sops.lastmodified`, exactly as in the file.
+    /// The timestamp from the field `sops.lastmodified`, exactly as it is written in the file.
     pub last_modified: String,
-    /// `sops.mac_only_encrypted`.
+    /// Whether the MAC covers only the encrypted values, from the field `sops.mac_only_encrypted`.
     pub mac_only_encrypted: bool,
     /// `sops.age`: the recipients that can decrypt the file.
     pub recipients: Vec<SopsRecipient>,
@@ -90,8 +92,8 @@ pub struct SopsDocument {
 pub struct SopsValue {
     /// The path to the value: keys and positions in lists, joined by dots.
     pub key: String,
-    /// The additional data with which the value was encrypted: the keys of its path without positions, each followed by
-    /// a colon.
+    /// The associated data of the AES-GCM encryption. It consists of the keys in the value's path, each followed by a
+    /// colon. List indexes are left out.
     #[serde(rename = "bound_to")]
     pub associated_data: String,
     pub text: SopsText,
@@ -99,7 +101,7 @@ pub struct SopsValue {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SopsText {
-    /// `ENC[AES256_GCM,…]`.
+    /// An encrypted value, written as `ENC[AES256_GCM,…]`.
     Sealed(String),
     /// Clear text, in the form that SOPS uses for the authentication code.
     Clear(String),
@@ -108,15 +110,15 @@ pub enum SopsText {
 /// The data key of a SOPS file, encrypted for one age recipient.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SopsRecipient {
-    /// `age1…`.
+    /// The recipient's public age key, which begins with `age1`.
     pub recipient: String,
-    /// In ASCII armor.
+    /// The encrypted data key, in ASCII armor.
     pub armor: String,
 }
 
 impl SecretRef {
-    /// A text for comparison. If it is equal for two secrets, the secrets are equal, as far as that is known without
-    /// decrypting them.
+    /// A string by which secrets are compared without decrypting them: the file's path, or a digest of the encrypted
+    /// value.
     pub fn comparison_key(&self) -> String {
         match self {
             Self::File { file } => format!("file {file}"),
@@ -154,8 +156,8 @@ impl SecretRef {
     }
 }
 
-/// The text that stands for an encrypted value in listings. It has the first digits of the digest, so that a change is
-/// visible.
+/// The placeholder that listings show for an encrypted value. It contains the first digits of the digest, so that a
+/// change is visible.
 pub fn encrypted_placeholder(digest: &Digest) -> String {
     let text = digest.to_string();
     format!("(sealed {})", text.get(..12).unwrap_or(&text))

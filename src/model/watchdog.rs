@@ -1,6 +1,6 @@
 //! The times of leases and watchdogs, and the one inequality that they must satisfy.
 //!
-//! If only its own watchdog fences a node, time alone proves that the node is off. The proof counts from the last
+//! If a node is fenced only by its own watchdog, elapsed time proves that it is off. The time counts from the last
 //! heartbeat that the leader acknowledged: after `leaseTtl` the node has stopped everything or was reset. This holds if
 //! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) +
 //! margin <= leaseTtl x (1 - d)`.
@@ -16,30 +16,31 @@ use std::time::Duration;
 
 /// The agent name of a FencingDevice that stands for the node's own watchdog.
 pub const WATCHDOG_AGENT: &str = "watchdog";
-/// With fewer voters, the loss of one voter also loses the majority. Then no node could decide that the lost one is
-/// off.
+/// The minimum number of voters for fencing by watchdog. With fewer, losing one voter also loses the majority, so no
+/// leader could decide that the lost voter is off.
 pub const MIN_WATCHDOG_VOTERS: usize = 3;
 
-/// `Cluster.spec.watchdog`: how long each step may take.
+/// The times for fencing by watchdog, from `Cluster.spec.watchdog`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LeaseTiming {
     /// How long after its last acknowledged heartbeat a boot counts as ended.
     pub lease_ttl: Duration,
     /// A node begins to stop its resources when its newest acknowledged heartbeat was sent this long ago.
     pub self_stop_after: Duration,
-    /// How long the node may take to stop them. After that it no longer pets the watchdog.
+    /// How long a node may take to stop its resources once `self_stop_after` has passed. After that it no longer pets
+    /// the watchdog.
     pub stop_budget: Duration,
-    /// The time-out that the watchdog's driver is asked for, in whole seconds. The driver may set another; then that
-    /// one counts.
+    /// The time-out that the watchdog's driver is asked for, in whole seconds. If the driver sets a different time-out,
+    /// the driver's value is used.
     pub timeout: Duration,
-    /// The time from the watchdog's decision to reset until the machine does nothing any more.
+    /// The time from the watchdog's decision to reset until the machine has really stopped running.
     pub reset_latency: Duration,
     pub margin: Duration,
     /// The largest drift of a clock, in parts per million.
     pub drift_ppm: u32,
 }
 
-/// What a node reports about its watchdog, as the driver answered.
+/// The properties of a node's watchdog, as read from its driver.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WatchdogInfo {
     /// The driver's name for the watchdog.
@@ -49,7 +50,7 @@ pub struct WatchdogInfo {
     pub kind: WatchdogKind,
 }
 
-/// The kind of a watchdog, which decides whether it can prove anything.
+/// The kind of a watchdog, which decides whether its expiry is evidence that the node is off.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub enum WatchdogKind {
     Hardware,
@@ -67,7 +68,7 @@ pub struct WatchdogTimeouts {
     pub current: Duration,
     pub min: Duration,
     pub max: Option<Duration>,
-    /// The time-out cannot be changed.
+    /// Whether the device has a fixed time-out that cannot be changed.
     pub is_fixed: bool,
 }
 
@@ -82,7 +83,8 @@ impl WatchdogTimeouts {
 }
 
 impl LeaseTiming {
-    /// A lease of 12 s. With it, services of a lost node start elsewhere within 15 s although only a watchdog fences.
+    /// The default times, with a lease of 12 s. The services of a lost node then start elsewhere within 15 s, even if
+    /// only its watchdog fences it.
     pub const DEFAULT: Self = Self {
         lease_ttl: Duration::from_secs(12),
         self_stop_after: Duration::from_millis(1500),
@@ -103,15 +105,16 @@ impl LeaseTiming {
         self.self_stop_after + self.stop_budget
     }
 
-    /// Both sides of the inequality, for a device with this time-out.
+    /// Computes the time that a node needs to be surely off and the time that its lease allows, for a watchdog with
+    /// this time-out.
     pub fn inequality(&self, timeout: Duration) -> LeaseInequality {
         const MILLION: u128 = 1_000_000;
         let drift_ppm = u128::from(self.drift_ppm).min(MILLION);
-        let steps_us = self.self_stop_after.as_micros()
+        let shutdown_us = self.self_stop_after.as_micros()
             + self.stop_budget.as_micros()
             + 2 * timeout.as_micros()
             + self.reset_latency.as_micros();
-        let needed_us = (steps_us * (MILLION + drift_ppm)).div_ceil(MILLION) + self.margin.as_micros();
+        let needed_us = (shutdown_us * (MILLION + drift_ppm)).div_ceil(MILLION) + self.margin.as_micros();
         let allowed_us = self.lease_ttl.as_micros() * (MILLION - drift_ppm) / MILLION;
         LeaseInequality {
             timing: *self,
@@ -122,14 +125,15 @@ impl LeaseTiming {
     }
 }
 
-/// Both sides of the inequality. Its text shows every addend.
+/// The safety condition of a watchdog lease: `needed` must not exceed `allowed`. `Display` prints every term of the
+/// sum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeaseInequality {
     timing: LeaseTiming,
     timeout: Duration,
     /// How long after its last acknowledged heartbeat a node can still run something, at most.
     pub needed: Duration,
-    /// How long the other nodes wait, at least.
+    /// The minimum time that the other nodes wait before they treat the node as off.
     pub allowed: Duration,
 }
 

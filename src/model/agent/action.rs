@@ -18,7 +18,7 @@ pub struct InstanceDefinition {
 pub struct CloneMeta {
     pub max: u32,
     pub per_node: u32,
-    /// None: the clone is not promotable.
+    /// The maximum number of promoted replicas. None: the clone is not promotable.
     pub promoted_max: Option<u32>,
     pub promoted_per_node: u32,
     pub notify: bool,
@@ -40,14 +40,14 @@ pub enum ActionKind {
     Demote,
     MigrateTo,
     MigrateFrom,
-    /// Tells a copy of a clone about operations on the other copies. A failure of this action changes nothing.
+    /// Informs a replica of a clone about operations on the other replicas. A failure of this action changes nothing.
     Notify,
     /// Applies changed parameters to the running instance.
     Reload,
 }
 
 impl ActionKind {
-    /// The first format of stored bytes that has this action.
+    /// The oldest version of the storage format that can encode this action.
     pub fn min_storage_format(self) -> u8 {
         match self {
             Self::Notify | Self::Reload => 2,
@@ -99,21 +99,23 @@ pub struct AgentRequest {
     pub kind: ActionKind,
     pub instance: InstanceId,
     pub definition: Arc<InstanceDefinition>,
-    /// None only for probes.
+    /// The epoch of the claim under which the agent runs. None only for a probe without a claim.
     pub epoch: Option<Epoch>,
     pub node: NodeId,
     pub timeout: Duration,
     /// The interval of a repeated monitor; zero for every other action.
     pub interval: Duration,
-    /// How deeply a monitor looks. None: the agent decides, or this is another action.
+    /// The check level of a monitor (`OCF_CHECK_LEVEL`). None: the agent uses its default, or this is not a monitor.
     pub depth: Option<u32>,
     /// The other node of a migration.
     pub peer: Option<NodeId>,
-    /// Only for clones with `notify`: set for `Notify` itself and for the operations that it announces.
+    /// The notification data for the agent. It is set only for clones with `notify: true`, in the action `notify` and
+    /// in the operations that are announced with it.
     pub notice: Option<Arc<NotifyData>>,
-    /// `Reload` calls the OCF 1.0 action `reload` instead of `reload-agent`.
+    /// Whether a reload calls the OCF 1.0 action `reload` instead of `reload-agent`.
     pub legacy_reload: bool,
-    /// None: the resource has no files, or this action does not touch them.
+    /// What this action must do with the resource's configuration files. None: the resource has no files, or this
+    /// action does not touch them.
     pub files: Option<ActionFiles>,
 }
 
@@ -136,7 +138,7 @@ pub enum ExecStatus {
 }
 
 impl ExecStatus {
-    /// The first format of stored bytes that has this status.
+    /// The oldest version of the storage format that can encode this status.
     pub fn min_storage_format(self) -> u8 {
         match self {
             Self::NotRun | Self::Lingering => 3,
@@ -157,8 +159,8 @@ impl ExecStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentOutcome {
     pub status: ExecStatus,
-    /// The last lines of the agent's standard error and output, limited in length and without secrets. They stay on the
-    /// node.
+    /// The last lines of the agent's standard error and output, limited in length and without secrets. Only the last
+    /// line is sent to other nodes, in a report.
     pub output: String,
     pub duration: Duration,
 }

@@ -1,4 +1,4 @@
-//! What is known about single agents of `resource-agents`, `drbd-utils` and Pacemaker, and is not in their metadata.
+//! Facts about particular agents of `resource-agents`, `drbd-utils` and Pacemaker that their metadata does not state.
 
 /// Why an agent cannot work without Pacemaker, and what to use instead.
 pub fn pacemaker_dependency(agent: &str) -> Option<(&'static str, &'static str)> {

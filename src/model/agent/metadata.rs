@@ -24,29 +24,29 @@ impl AgentMetadata {
     }
 }
 
-/// The properties from an agent's metadata that decisions need. A push stores them, so that every node decides the
-/// same, even without the agent.
+/// The parts of an agent's metadata that the planner needs. They are stored with each pushed commit, so that all nodes
+/// decide alike, even those without the agent.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, Default)]
 pub struct AgentTraits {
     /// Groups of parameters that identify a service. Two resources must not have the same values for all parameters of
     /// a group.
     pub unique: BTreeMap<String, BTreeSet<String>>,
-    /// None: a change of parameters needs a stop and a start.
+    /// How the agent applies changed parameters without a restart. None: every change needs a stop and a start.
     pub reload: Option<ReloadSupport>,
 }
 
 /// How an agent applies changed parameters to a running instance.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReloadSupport {
-    /// True: the OCF 1.0 action `reload`. False: `reload-agent`.
+    /// Whether the agent reloads with the OCF 1.0 action `reload`. Otherwise it uses `reload-agent` from OCF 1.1.
     pub legacy: bool,
     pub params: BTreeSet<String>,
 }
 
 impl AgentMetadata {
-    /// Follows Pacemaker Explained, "Reloading an agent after a definition change". From OCF 1.1 on: `reload-agent`,
-    /// for the parameters marked `reloadable`. Before: `reload`, for all parameters that are not unique, but only if
-    /// this agent is known to apply them.
+    /// Extracts the agent's unique parameters and its support for reloads. As in Pacemaker, an OCF 1.1 agent uses
+    /// `reload-agent` for the parameters marked `reloadable`. An older agent uses `reload` for all parameters that are
+    /// not unique, but only if it is known to apply them.
     pub fn traits(&self, agent: &str) -> AgentTraits {
         let mut unique: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
         for (name, parameter) in self.parameters.iter().filter(|(_, parameter)| parameter.unique) {
@@ -57,7 +57,7 @@ impl AgentMetadata {
     }
 
     fn reload_support(&self, agent: &str) -> Option<ReloadSupport> {
-        let support = if self.ocf_1_1 && self.actions.contains_key("reload-agent") {
+        let reload_support = if self.ocf_1_1 && self.actions.contains_key("reload-agent") {
             ReloadSupport { legacy: false, params: self.parameter_names(|parameter| parameter.reloadable) }
         } else if !self.ocf_1_1
             && self.actions.contains_key("reload")
@@ -67,7 +67,7 @@ impl AgentMetadata {
         } else {
             return None;
         };
-        if support.params.is_empty() { None } else { Some(support) }
+        if reload_support.params.is_empty() { None } else { Some(reload_support) }
     }
 
     /// The names of the parameters that satisfy a predicate.
@@ -77,7 +77,8 @@ impl AgentMetadata {
 }
 
 impl AgentTraits {
-    /// How a running instance changes from the old to the new parameters. None: it must be stopped and started.
+    /// How the agent can apply the change from the `old` to the `new` parameters without a restart. Returns `None` if
+    /// the instance must be stopped and started.
     pub fn reload_for_change(
         &self,
         old: &BTreeMap<String, String>,
@@ -92,20 +93,23 @@ impl AgentTraits {
         Some(reload)
     }
 
-    /// Whether two resources of this agent use the same files, address or device under two names. They do if they have
-    /// equal values in a unique group. If no unique group has a value in both, all parameters must be equal.
-    pub fn is_same_service(&self, a: &BTreeMap<String, String>, b: &BTreeMap<String, String>) -> bool {
+    /// Whether two resources of this agent are the same service, judged by their parameters. They are if all parameters
+    /// of one unique group are equal, such as an IP address. If no unique group is set in both, all parameters must be
+    /// equal.
+    pub fn is_same_service(&self, params: &BTreeMap<String, String>, other_params: &BTreeMap<String, String>) -> bool {
         let mut has_comparable_group = false;
         for group in self.unique.values() {
-            if !group.iter().any(|name| a.contains_key(name)) || !group.iter().any(|name| b.contains_key(name)) {
+            if !group.iter().any(|name| params.contains_key(name))
+                || !group.iter().any(|name| other_params.contains_key(name))
+            {
                 continue;
             }
-            if group.iter().all(|name| a.get(name) == b.get(name)) {
+            if group.iter().all(|name| params.get(name) == other_params.get(name)) {
                 return true;
             }
             has_comparable_group = true;
         }
-        !has_comparable_group && a == b
+        !has_comparable_group && params == other_params
     }
 }
 
@@ -134,7 +138,7 @@ pub enum ParameterKind {
     Boolean,
     /// Whole seconds. Only fence agents have this type.
     Seconds,
-    /// One of these words. Upper and lower case are equal.
+    /// One of these words. Case is ignored.
     Choice(Vec<String>),
 }
 
@@ -180,11 +184,11 @@ pub struct ActionMeta {
 pub struct AgentCatalogue {
     /// The metadata of the agents that the manifests use, by `ocf:PROVIDER:TYPE` or `fence_…`.
     pub metadata: BTreeMap<String, AgentMetadata>,
-    /// Every agent on this machine, by the same names. If a provider has no agent here, it is not installed: its agents
-    /// are unknown, not wrong.
+    /// The names of all agents on this machine, in the same form as the keys of `metadata`. If a provider has no agent
+    /// here, it is just not installed, and the names of its agents are not reported as mistakes.
     pub installed: BTreeSet<String>,
-    /// Agents that are known only from the snapshot inside the program, with the package and version from which it was
-    /// made. For agents that the manifests use, `metadata` holds their metadata.
+    /// The agents that are not installed here, but whose metadata is built into hafen. The value is the package and
+    /// version that the metadata came from. For those that the manifests use, `metadata` has an entry too.
     #[serde(default)]
     pub bundled: BTreeMap<String, String>,
 }

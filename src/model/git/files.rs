@@ -1,58 +1,59 @@
 //! Which files are manifests, and the limits for reading a tree of them.
 //!
-//! Input → output: the name of a file and its first bytes → its [`FileKind`]. Every reader uses this module, whether it
-//! reads a directory or a commit, so that a push takes what `hafen validate` takes.
+//! Input: the name of a file and its first bytes. Output: its [`FileKind`]. Directories and commits are both read with
+//! these rules, so a push reads the same files as `hafen validate`.
 
 use crate::Kind;
 use std::fmt;
 
-/// The largest number of manifests: ten times what a large installation has.
+/// The maximum number of manifest files. A large installation has a tenth of this.
 pub const MAX_FILES: usize = 100_000;
-/// The largest manifest. Ten thousand documents have about 5 MB.
+/// The maximum size of one manifest file. Ten thousand documents take about 5 MB.
 pub const MAX_FILE_BYTES: u64 = 16 << 20;
-/// The largest sum of all manifests: more than a hundred thousand documents. A daemon holds them several times while it
-/// checks a push, and a stored target has the same limit.
+/// The maximum total size of all manifest files, enough for more than a hundred thousand documents. A daemon holds
+/// several copies in memory while it checks a push. The stored form of the target has the same limit.
 pub const MAX_TOTAL_BYTES: u64 = 64 << 20;
-/// The largest number of files and directories that are looked at, manifests or not. Without this limit, a few crafted
-/// trees of git that contain each other many times could stand for billions of them.
+/// The maximum number of files and directories that are visited, whether they are manifests or not. Without it, a few
+/// crafted git trees that refer to each other many times could expand to billions of entries.
 pub const MAX_ENTRIES: usize = 1_000_000;
 /// How deep directories may be nested.
 pub const MAX_DEPTH: usize = 64;
 
-/// How many bytes of a file tell whether it is a manifest with another name.
+/// How many bytes are read from the start of a file to detect a manifest with a wrong file name.
 pub const SNIFF_BYTES: usize = 4096;
-/// The largest number of files with other names that are looked into, so that a repository of pictures or programs is
-/// read fast.
+/// The maximum number of files that are opened to detect manifests with a wrong file name. It keeps a repository full
+/// of pictures or programs fast to read.
 pub const MAX_SNIFFED_FILES: usize = 10_000;
-/// The largest file that is looked into if its name does not contain the suffix of a manifest.
+/// Larger files are not opened to detect a misnamed manifest, unless their name contains a manifest suffix, as in
+/// `db.yaml.bak`.
 const MAX_SNIFFED_FILE_BYTES: u64 = 64 << 10;
 
-/// How the names of YAML files end, and those of SOPS files in JSON.
+/// The file name suffixes of manifests: YAML files, and SOPS files in JSON.
 const MANIFEST_SUFFIXES: [&str; 4] = [".yaml", ".yml", ".enc.json", ".sops.json"];
-/// How editors end the names of their own copies.
+/// The file name suffixes of editors' backup and swap files.
 const EDITOR_BACKUP_SUFFIXES: [&str; 4] = ["~", "#", ".swp", ".swo"];
-/// The fields of a manifest. One of them begins the file.
+/// The top-level fields of a manifest. A file counts as a misnamed manifest only if it begins with one of them.
 const TOP_LEVEL_FIELDS: [&str; 4] = ["apiVersion:", "kind:", "metadata:", "spec:"];
 
-/// What a file is to the readers of manifests.
+/// Whether a file is read as a manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileKind {
-    /// It is read.
+    /// The file is read as a manifest.
     Manifest,
-    /// It is not read because of its name, but its content is that of a manifest.
+    /// The file's content looks like a manifest, but it is not read because of its name.
     MisnamedManifest,
-    /// It is not a manifest.
+    /// The file is not a manifest.
     Other,
 }
 
-/// Whether a file with this name is read. Case is ignored.
+/// Whether a file with this name is read as a manifest. Case is ignored.
 pub fn is_manifest(name: &[u8]) -> bool {
     let name = name.to_ascii_lowercase();
     MANIFEST_SUFFIXES.iter().any(|suffix| name.ends_with(suffix.as_bytes()))
 }
 
-/// The kind of a file. `read_first_bytes` returns its first [`SNIFF_BYTES`] bytes, or none if the file is larger than
-/// the given number of bytes. It is called only if the name does not decide.
+/// Classifies a file by its name and, if the name does not decide, by its content. `read_first_bytes` gets a size
+/// limit. It returns the first [`SNIFF_BYTES`] bytes of the file, or no bytes if the file exceeds the limit.
 pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Result<Vec<u8>, E>) -> Result<FileKind, E> {
     if is_manifest(name) {
         return Ok(FileKind::Manifest);
@@ -72,8 +73,8 @@ pub fn classify_file<E>(name: &[u8], read_first_bytes: impl FnOnce(u64) -> Resul
     Ok(FileKind::Other)
 }
 
-/// Whether a text begins with a manifest. A manual that quotes one does not, and neither does a document that hafen
-/// prints, such as an exported state.
+/// Whether the first bytes of a file look like a manifest. This is false for a manual that only quotes a manifest, and
+/// for hafen's own output, such as an exported state.
 pub fn begins_like_manifest(first_bytes: &[u8]) -> bool {
     let mut text = String::new();
     for line in first_bytes.split(|byte| *byte == b'\n').filter(|line| !is_comment(line)) {
@@ -107,19 +108,19 @@ pub struct SkippedFile {
     pub reason: FileSkipReason,
 }
 
-/// Why something is not read.
+/// Why a file or link that may be meant as a manifest is not read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileSkipReason {
-    /// [`FileKind::MisnamedManifest`].
+    /// The file looks like a manifest, but its name lacks a manifest suffix.
     WrongName,
     /// A pipe, a socket or a device with the name of a manifest.
     NotRegularFile,
-    /// A symbolic link with the name of a manifest, to a directory, or out of the repository.
+    /// A symbolic link that has the name of a manifest, points to a directory, or points out of the repository.
     Symlink,
 }
 
 impl FileSkipReason {
-    /// What the user can do about it.
+    /// A hint that tells the user how to have the file read.
     pub fn help(self) -> &'static str {
         match self {
             Self::WrongName => {

@@ -4,7 +4,7 @@ use crate::{Revision, SecretFile};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// The API that a forge has.
+/// The kind of git hosting service, which decides the API for commit statuses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Provider {
     GitHub,
@@ -60,10 +60,10 @@ impl fmt::Display for Provider {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForgeReportTarget {
     pub provider: Provider,
-    /// The address as in a browser, without the path of the API.
+    /// The forge's base URL as you would open it in a browser, without the path of the API.
     pub url: String,
     pub project: String,
-    /// The node that sends a status reads this file each time.
+    /// The file with the access token for the forge's API. The leader reads it each time it sends a status.
     pub token: SecretFile,
     /// The name of the status. A new status replaces an older one with the same name.
     pub context: String,
@@ -75,13 +75,13 @@ pub struct ForgeReportTarget {
 /// The state of a commit, as reported to a forge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum CommitState {
-    /// The cluster is still changing to this commit.
+    /// The cluster is still applying this commit.
     Pending,
     /// The cluster was healthy with this commit.
     Success,
     /// The commit was refused, or the cluster did not become healthy in time.
     Failure,
-    /// Another commit came before the cluster was healthy with this one.
+    /// A newer commit was accepted before the cluster was healthy with this one.
     Superseded,
 }
 
@@ -101,7 +101,7 @@ impl fmt::Display for CommitState {
 pub struct CommitStatus {
     pub revision: Revision,
     pub state: CommitState,
-    /// One line for people. It never contains a secret.
+    /// A one-line description that the forge displays. It never contains a secret.
     pub description: String,
 }
 

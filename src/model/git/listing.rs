@@ -1,4 +1,4 @@
-//! The text of manifests: every field of every document, with its place.
+//! A listing of manifests as they were written: every field of every document, with its file and line.
 
 use crate::text::redact::SecretRedactor;
 use crate::{Kind, Origin};
@@ -9,22 +9,22 @@ use std::collections::BTreeMap;
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct ManifestListing {
-    /// By kind, then by name.
+    /// All documents, by kind and then by name.
     pub objects: BTreeMap<Kind, BTreeMap<String, ListedObject>>,
 }
 
-/// One document.
+/// One document in a listing of manifests, with the fields that it sets.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ListedObject {
-    /// The place of the document's name.
+    /// The file and line of the document's name.
     pub at: Origin,
     /// The fields by their path. Paths are relative to `spec` (`params.ip`), except for those in `metadata`
     /// (`metadata.labels.rack`).
     pub fields: BTreeMap<String, ListedField>,
 }
 
-/// The value of a field: one text, or a list of texts.
+/// One field in a listing of manifests. Its value is a scalar or a list of scalars, formatted as a string.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct ListedField {

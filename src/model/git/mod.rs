@@ -1,4 +1,5 @@
-//! Commits: which of their files are manifests, who must sign them, and what a forge learns about them.
+//! Commits: which of their files are manifests, who must sign them, and how their status is reported to a forge such as
+//! GitHub.
 
 pub mod files;
 pub(crate) mod forge;

@@ -1,6 +1,6 @@
-//! The id of a plan: a short text. A push can name it to ask for exactly the plan that the user saw.
+//! The id of a plan, a short string. A push can pass it to demand exactly the plan that the user has reviewed.
 //!
-//! Input → output: the target, the manifests and the state of the cluster → twelve bytes as text,
+//! The id consists of short digests of the target commit, the manifests and the state of the cluster:
 //! `TTTTTTTT-MMMMMMMM-SSSSSSSS`. Each input has its own part, so that a refusal can say which of them changed. The id
 //! is neither secret nor a signature: it only protects users from surprises, not the cluster from attackers.
 
@@ -8,7 +8,7 @@ use crate::{Digest, Revision, Spec};
 use std::fmt;
 use std::str::FromStr;
 
-/// Four bytes: two different inputs have the same part with a chance of one in four billion.
+/// The first four bytes of a SHA-256 digest. Two different inputs collide with a chance of one in four billion.
 type ShortDigest = [u8; 4];
 
 /// A plan's id: one digest for each input of the plan.
@@ -38,7 +38,8 @@ impl fmt::Display for ChangedPlanInput {
 }
 
 impl PlanId {
-    /// `cluster_state` holds the bytes of everything in the state that can influence a plan.
+    /// Computes the id of a plan from its inputs. `cluster_state` is the serialized form of everything in the state
+    /// that can influence a plan.
     pub fn compute(target: Option<&Revision>, spec: &Spec, cluster_state: &[u8]) -> Self {
         // Line numbers do not change a plan. Metadata of agents is left out too, because it depends on the machine that
         // reads the manifests.
@@ -47,7 +48,7 @@ impl PlanId {
         if !spec.depths.is_empty() {
             manifests = postcard::to_extend(&spec.depths, manifests).expect("plain data always serialises");
         }
-        manifests.extend(spec.files.sets.values().flat_map(|set| set.stamp.0));
+        manifests.extend(spec.files.sets.values().flat_map(|file_set| file_set.stamp.0));
         if !spec.guests.all.is_empty() {
             manifests = postcard::to_extend(&spec.guests, manifests).expect("plain data always serialises");
         }
@@ -56,7 +57,7 @@ impl PlanId {
         Self { target, manifests: short_digest(&manifests), cluster_state: short_digest(cluster_state) }
     }
 
-    /// The first input that differs between this plan and the plan made now. None: they are equal.
+    /// The first input that differs between this plan and the plan made now. Returns `None` if all inputs are equal.
     pub fn first_changed_input(&self, current: &Self) -> Option<ChangedPlanInput> {
         if self.target != current.target {
             return Some(ChangedPlanInput::Target);

@@ -1,7 +1,7 @@
 //! Rules of the Cluster document that say whose signature a change needs, depending on the changed paths.
 //!
-//! Pure: this module finds the rules for a path. `source` checks the signatures themselves, with the programs of SSH
-//! and GnuPG.
+//! This module does no IO: it only finds the rules for a path. The crate `source` verifies the signatures, with SSH and
+//! GnuPG.
 
 use crate::Origin;
 use globset::{GlobBuilder, GlobSet, GlobSetBuilder};
@@ -11,9 +11,9 @@ use std::os::unix::ffi::OsStrExt;
 
 /// The longest allowed pattern. Paths in git have at most 4 KiB.
 pub const MAX_PATTERN_BYTES: usize = 1024;
-/// The most signers of one rule, keys and files together.
+/// The maximum number of entries in the `signers` of one signature rule, counting both keys and key files.
 pub const MAX_SIGNERS: usize = 1000;
-/// The most rules of one cluster.
+/// The maximum number of signature rules in a Cluster document.
 pub const MAX_RULES: usize = 100;
 
 /// Every commit that changes one of these paths must be signed by one of these signers. If the changed paths match
@@ -32,7 +32,7 @@ pub struct SignatureRule {
 /// Which form of signature a rule accepts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum SignatureKind {
-    /// Both forms.
+    /// An SSH or an OpenPGP signature.
     #[default]
     Any,
     /// An SSH signature: `git -c gpg.format=ssh commit -S`.
@@ -41,26 +41,26 @@ pub enum SignatureKind {
     Gpg,
 }
 
-/// The accepted signers. All of this is public.
+/// The public keys whose signatures a rule accepts. Nothing here is secret.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Signers {
     /// Lines of an `allowed_signers` file (ssh-keygen(1), ALLOWED SIGNERS).
     pub ssh: Vec<String>,
     /// Armored OpenPGP public keys.
     pub gpg: Vec<String>,
-    /// Files of the repository with such lines or keys. Paths are relative to its root. The files are read at the same
-    /// commit as the rule.
+    /// Files in the repository that contain `allowed_signers` lines or OpenPGP keys. Paths are relative to its root.
+    /// The files are read at the same commit as the rule.
     pub files: Vec<String>,
 }
 
 impl SignatureRule {
-    /// The paths that the rule applies to.
+    /// Builds a matcher for the paths that this rule applies to.
     pub fn path_matcher(&self) -> SignedPathMatcher {
         SignedPathMatcher::new(&self.paths)
     }
 }
 
-/// The paths that some patterns match. Make it once for many paths.
+/// The compiled path patterns of a signature rule. Build it once and reuse it for many paths.
 #[derive(Debug, Clone)]
 pub struct SignedPathMatcher(Option<GlobSet>);
 
@@ -80,8 +80,8 @@ impl SignedPathMatcher {
     }
 
     /// Whether a pattern matches this path. The path is relative to the root of the repository, in the bytes that git
-    /// stores. A pattern that cannot be read matches every path, so that the rule protects more and not less.
-    /// [`check_pattern`] refuses such patterns.
+    /// stores. An invalid pattern matches every path, so that the rule protects more and not less. [`check_pattern`]
+    /// refuses such patterns.
     pub fn matches(&self, path: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|patterns| patterns.is_match(OsStr::from_bytes(path)))
     }
@@ -101,7 +101,7 @@ pub enum PatternError {
 }
 
 impl PatternError {
-    /// What to write instead.
+    /// A hint that shows the user a valid pattern.
     pub fn help(&self) -> &'static str {
         match self {
             Self::Length => "`**` is every file",
@@ -199,10 +199,11 @@ fn is_key_type(field: &str) -> bool {
         || field.trim_start_matches("sk-").starts_with("ecdsa-sha2-")
 }
 
-/// Whether the data is a key of this type: it must begin with the length and the name of the type (RFC 4253, 6.6).
-fn is_key_of_type(key_type: &str, blob: &str) -> bool {
+/// Whether a base64-encoded SSH key has this type. The decoded key must begin with the length and the name of the type
+/// (RFC 4253, 6.6).
+fn is_key_of_type(key_type: &str, base64_key: &str) -> bool {
     use base64::Engine;
-    let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(blob) else { return false };
+    let Ok(bytes) = base64::engine::general_purpose::STANDARD.decode(base64_key) else { return false };
     let length = bytes.first_chunk::<4>().map_or(0, |length| u32::from_be_bytes(*length) as usize);
     bytes.get(4..4usize.saturating_add(length)).is_some_and(|name| name == key_type.as_bytes())
         && bytes.len() > length + 4

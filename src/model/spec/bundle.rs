@@ -1,9 +1,9 @@
-//! Bundles: replicated containers. Each replica has its own address, its own connection and one copy of a resource
+//! Bundles: replicated containers. Each replica has its own address, its own connection and one instance of a resource
 //! inside.
 //!
-//! The planner does not know bundles: a bundle expands to a Clone of a Group, with one copy for each replica. Both
-//! builders of a [`Spec`] (`manifest::load` and the importer) call this module for that. The spec also keeps the bundle
-//! itself, because it gives the parts their names. Pacemaker Explained, "Bundles".
+//! The planner does not know bundles: a bundle expands to a Clone of a Group, with one clone replica for each bundle
+//! replica. Both builders of a [`Spec`] (`manifest::load` and the importer) call this module for that. The spec also
+//! keeps the bundle itself, because it gives the parts their names. Pacemaker Explained, "Bundles".
 //!
 //! [`Spec`]: crate::Spec
 
@@ -22,11 +22,12 @@ pub const MAX_BUNDLE_REPLICAS: u32 = 1_000;
 pub struct Bundle {
     pub runtime: Runtime,
     pub image: String,
-    /// At least 1.
+    /// The number of containers. At least 1.
     pub replicas: u32,
-    /// The most replicas on one node; at least 1.
+    /// The maximum number of replicas on one node. At least 1.
     pub per_host: u32,
-    /// The most promoted copies of the resource inside. None: that resource is not promotable.
+    /// The maximum number of promoted instances of the resource inside the containers. None: that resource is not
+    /// promotable.
     pub promoted: Option<u32>,
     /// Extra options for the command that runs the container. Usually empty.
     pub run_options: String,
@@ -38,9 +39,10 @@ pub struct Bundle {
     pub resource: Option<ResourceId>,
     /// Resources that depend on the bundle wait only for the replica on their own node.
     pub interleave: bool,
-    /// Whose node attributes hold the promotion scores of the resource inside.
+    /// Where the promotion scores of the resource inside are stored: with each container, or with its host.
     pub scores: ScoresOf,
-    /// See [`Resource::rank`].
+    /// The position of the document among all documents. It breaks ties in the order of placement, like
+    /// [`Resource::rank`].
     pub rank: u32,
 }
 
@@ -70,11 +72,11 @@ pub struct BundleNetwork {
     pub prefix: Option<u8>,
     /// The network interface that gets the addresses. None: the interface that is already in their network.
     pub interface: Option<String>,
-    /// The port of the connection into each container.
+    /// The TCP port on which the cluster connects to each container.
     pub port: Option<u16>,
     /// The network mode of the container runtime, such as `host`.
     pub mode: Option<String>,
-    /// Ports of each address that lead into the container, as `80` or `8080:80`.
+    /// The ports that are forwarded from each replica's address into its container, as `80` or `8080:80`.
     pub publish: Vec<String>,
 }
 
@@ -91,7 +93,7 @@ pub struct BundleMount {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum ScoresOf {
-    /// The resource inside sets the scores for its own copy.
+    /// The resource inside each container sets the promotion score of its own replica.
     #[default]
     Inside,
     /// The scores are attributes of the node on which the container runs.
@@ -111,7 +113,8 @@ pub enum BundlePart {
 /// The group, clone and resources that the planner uses for a bundle.
 #[derive(Debug, Clone)]
 pub struct ExpandedBundle {
-    /// All parts except the resource inside, which has its own document.
+    /// The generated resources for the address, the container and the connection. The resource inside is not listed,
+    /// because it has its own document.
     pub parts: Vec<(ResourceId, Resource)>,
     pub group: (ResourceId, Group),
     pub clone: CloneSpec,
@@ -123,7 +126,7 @@ impl Bundle {
         self.network.address.is_some() || self.network.port.is_some()
     }
 
-    /// The resources of which each replica has a copy, in the order in which they start.
+    /// The resources that make up one replica of the bundle, in the order in which they start.
     pub fn parts(&self, name: &ResourceId) -> Vec<(BundlePart, ResourceId)> {
         let mut parts = Vec::new();
         if self.network.address.is_some() {
@@ -151,21 +154,22 @@ impl Bundle {
     }
 
     /// The name that Pacemaker gives to this part of one replica. Messages for people use it too.
-    pub fn pacemaker_name(&self, name: &ResourceId, part: BundlePart, number: u32) -> String {
+    pub fn pacemaker_name(&self, name: &ResourceId, part: BundlePart, replica_number: u32) -> String {
         match part {
             BundlePart::Address => match self.network.address {
-                Some(first_address) => format!("{name}-ip-{}", offset_address(first_address, number)),
-                None => format!("{name}-ip-{number}"),
+                Some(first_address) => format!("{name}-ip-{}", offset_address(first_address, replica_number)),
+                None => format!("{name}-ip-{replica_number}"),
             },
-            BundlePart::Container => format!("{name}-{}-{number}", self.runtime),
-            BundlePart::Connection => format!("{name}-{number}"),
+            BundlePart::Container => format!("{name}-{}-{replica_number}", self.runtime),
+            BundlePart::Connection => format!("{name}-{replica_number}"),
             BundlePart::Inner => {
-                format!("{}:{number}", self.resource.as_ref().map_or(name.as_str(), ResourceId::as_str))
+                format!("{}:{replica_number}", self.resource.as_ref().map_or(name.as_str(), ResourceId::as_str))
             }
         }
     }
 
-    /// Makes the group and the clone for the planner. `settings` holds the settings that all generated parts share.
+    /// Expands the bundle into the resources, the group and the clone that the planner uses. `settings` holds the
+    /// settings that all generated resources share.
     pub fn expand(&self, name: &ResourceId, settings: &Resource) -> ExpandedBundle {
         let group = self.group_id(name);
         let parts = self.parts(name);
@@ -208,7 +212,7 @@ impl Bundle {
 
     /// The parameters of a generated part's agent. Addresses are those of the first replica.
     fn params(&self, part: BundlePart) -> BTreeMap<String, String> {
-        let candidates = match part {
+        let optional_params = match part {
             BundlePart::Address => vec![
                 ("ip", self.network.address.map(|ip| ip.to_string())),
                 ("cidr_netmask", self.network.prefix.map(|prefix| prefix.to_string())),
@@ -223,7 +227,7 @@ impl Bundle {
             BundlePart::Inner => Vec::new(),
         };
         let mut params = BTreeMap::new();
-        for (name, value) in candidates {
+        for (name, value) in optional_params {
             if let Some(value) = value
                 && !value.is_empty()
             {
@@ -234,9 +238,9 @@ impl Bundle {
     }
 }
 
-fn offset_address(address: IpAddr, number: u32) -> IpAddr {
+fn offset_address(address: IpAddr, replica_number: u32) -> IpAddr {
     match address {
-        IpAddr::V4(v4) => IpAddr::V4(u32::from(v4).wrapping_add(number).into()),
-        IpAddr::V6(v6) => IpAddr::V6(u128::from(v6).wrapping_add(number.into()).into()),
+        IpAddr::V4(v4) => IpAddr::V4(u32::from(v4).wrapping_add(replica_number).into()),
+        IpAddr::V6(v6) => IpAddr::V6(u128::from(v6).wrapping_add(replica_number.into()).into()),
     }
 }

@@ -10,17 +10,17 @@ pub struct Order {
     pub first: OrderEnd,
     pub then: OrderEnd,
     pub strength: OrderStrength,
-    /// The opposite actions happen in the opposite order.
+    /// Whether the opposite actions happen in the opposite order: `then` stops before `first` stops.
     pub symmetric: bool,
     /// Alternatives to `first`: one of them, or `first` itself, is enough. Usually empty.
     #[serde(rename = "or")]
     pub alternatives: Vec<OrderEnd>,
-    /// If `first` is a clone, one of its copies is enough; `then` does not wait for the others.
+    /// If `first` is a clone, one of its replicas is enough; `then` does not wait for the others.
     pub any_copy: bool,
 }
 
 impl Order {
-    /// An order whose document sets only the two ends.
+    /// Creates an order between two actions, with default settings.
     pub fn new(first: OrderEnd, then: OrderEnd) -> Self {
         Self {
             first,
@@ -76,16 +76,16 @@ pub struct Colocation {
     pub resource: ColocationEnd,
     pub with: ColocationEnd,
     pub strength: Strength,
-    /// For `Preferred` and `Avoid`: 1 to 1,000,000. 1,000,000 counts as infinite.
+    /// The weight of `Preferred` and `Avoid`, from 1 to 1,000,000. 1,000,000 counts as infinite.
     pub weight: u32,
-    /// None: both are compared by node. Otherwise two nodes count as the same place if they have the same value of this
-    /// label or attribute, or if both have none.
+    /// The node label or attribute that defines "the same place", such as a rack. Two nodes match if they have the same
+    /// value, or if both have none. None: only the same node matches.
     pub node_label: Option<String>,
     pub influence: Influence,
 }
 
 impl Colocation {
-    /// A colocation whose document sets only the two resources.
+    /// Creates a required colocation of two resources, with default settings.
     pub fn new(resource: impl Into<ResourceId>, with: impl Into<ResourceId>) -> Self {
         Self {
             resource: ColocationEnd { resource: resource.into(), role: None },
@@ -101,7 +101,7 @@ impl Colocation {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ColocationEnd {
     pub resource: ResourceId,
-    /// None: any role.
+    /// The role of the resource to which the constraint applies. None: any role.
     pub role: Option<Role>,
 }
 
@@ -110,19 +110,19 @@ pub struct Location {
     pub resource: ResourceId,
     pub nodes: NodeSelector,
     pub strength: Strength,
-    /// For `Preferred` and `Avoid`: 1 to 1,000,000, which counts as infinite. `Preferred` with 1,000,000 still allows
-    /// the other nodes as a fallback; `Required` does not.
+    /// The weight of `Preferred` and `Avoid`, from 1 to 1,000,000, which counts as infinite. `Preferred` with 1,000,000
+    /// still allows the other nodes as a fallback; `Required` does not.
     pub weight: u32,
-    /// None: any role.
+    /// The role of the resource to which the constraint applies. None: any role.
     pub role: Option<Role>,
-    /// Takes the weight from this label or attribute of each node, as a score. A node without it may not run the
-    /// resource.
+    /// The name of a node label or attribute whose value is used as the score, instead of `weight`. A node without it
+    /// may not run the resource.
     pub weight_from: Option<String>,
     pub discovery: Discovery,
 }
 
 impl Location {
-    /// A location whose document sets only the resource and the nodes.
+    /// Creates a Location that requires one of these nodes, with default settings.
     pub fn new(resource: impl Into<ResourceId>, nodes: NodeSelector) -> Self {
         Self {
             resource: resource.into(),
@@ -152,7 +152,8 @@ impl Location {
 pub enum Discovery {
     #[default]
     Always,
-    /// Do not probe the selected nodes: the resource never runs there. A running cluster probes them all the same.
+    /// Do not probe the selected nodes: the resource never runs there. This affects only plans; a running cluster still
+    /// probes these nodes.
     Never,
     /// Probe only the selected nodes. The resource runs on no other node.
     Exclusive,
@@ -167,8 +168,8 @@ pub enum NodeSelector {
 }
 
 impl NodeSelector {
-    /// Whether this selects a node. `labels`: the labels in the Node document; `lookup_label`: looks up labels and also
-    /// the attributes that agents set; `now`: seconds since 1970.
+    /// Whether this selector matches the node `name`. `labels` are the labels in its Node document. `lookup_label`
+    /// finds both labels and the attributes that agents set. `now` is in seconds since 1970.
     pub fn matches<'l>(
         &self,
         name: &NodeId,
@@ -184,16 +185,16 @@ impl NodeSelector {
     }
 }
 
-/// How strongly a constraint is meant.
+/// Whether a constraint is mandatory or a preference, and whether it attracts or repels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Strength {
-    /// Only there. Between the places that this allows, it prefers none.
+    /// The resource runs only on the matching nodes. None of them is preferred over another.
     Required,
-    /// Rather there.
+    /// The resource prefers the matching nodes, but may run on others.
     Preferred,
-    /// Rather not there, but there if nothing else is left.
+    /// The resource avoids the matching nodes, but runs there if no other node is left.
     Avoid,
-    /// Never there.
+    /// The resource never runs on the matching nodes.
     Forbidden,
 }
 
@@ -201,7 +202,7 @@ pub enum Strength {
 const MAX_AVOID_WEIGHT: u32 = 999_999;
 
 impl Strength {
-    /// The score that this word stands for.
+    /// The score of a constraint with this strength and weight.
     pub fn score(self, weight: u32) -> Score {
         match self {
             Self::Required => Score::INFINITY,

@@ -1,4 +1,5 @@
-//! Sets of constraints: splits an Order or a Colocation with many resources into pairs.
+//! Constraint sets (Pacemaker's resource sets): splits an Order or a Colocation with many resources into constraints
+//! between two resources.
 //!
 //! Input: the sets of an Order or a Colocation, in order. Output: the equivalent single [`Order`]s and [`Colocation`]s.
 //! Pacemaker Explained, "Resource Sets". Manifests and imported clusters both use this module.
@@ -15,10 +16,11 @@ use crate::{
 };
 use std::collections::BTreeMap;
 
-/// The most pairs that one constraint may have. Two unordered sets of a hundred members each reach this number. Every
-/// pair is checked, stored in the log and read by each plan, and a short manifest could otherwise make millions.
+/// The maximum number of two-resource constraints that one Order or Colocation may expand to. Two unordered constraint
+/// sets of a hundred members each reach it. Every pair is checked, stored in the log and read by each plan, and a short
+/// manifest could otherwise produce millions.
 pub const MAX_PAIRS: usize = 10_000;
-/// The most pairs from all sets of a cluster together.
+/// The maximum number of two-resource constraints that all constraint sets of a cluster may expand to.
 pub const MAX_TOTAL_PAIRS: usize = 50_000;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,7 +28,7 @@ pub struct OrderSet {
     pub members: Vec<ResourceId>,
     /// The members act one after the other.
     pub sequential: bool,
-    /// False: one member of this set is enough for the next set to begin.
+    /// Whether the next constraint set waits for all members of this one. If false, one member is enough.
     pub require_all: bool,
     pub action: OrderAction,
 }
@@ -37,11 +39,12 @@ pub struct ColocationSet {
     /// Each member is placed with the member before it.
     pub sequential: bool,
     pub role: Option<Role>,
-    /// The strength between the members of this set. None: the strength of the whole constraint.
+    /// The strength and weight of the colocations between the members of this constraint set. None: those of the whole
+    /// Colocation.
     pub strength: Option<(Strength, u32)>,
 }
 
-/// Several sets, one after the other.
+/// An Order that consists of constraint sets. Each constraint set acts after the previous one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OrderSets {
     pub sets: Vec<OrderSet>,
@@ -49,53 +52,59 @@ pub struct OrderSets {
     pub symmetric: bool,
 }
 
-/// Several sets. Each is placed with the set after it.
+/// A Colocation that consists of constraint sets. Each constraint set is placed with the next one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ColocationSets {
     pub sets: Vec<ColocationSet>,
     pub strength: Strength,
     pub weight: u32,
     pub node_label: Option<String>,
-    /// None: use the influence of the dependent resource.
+    /// Whether a dependent resource may cause a move of the resource that it is placed with. None: use the dependent
+    /// resource's own setting.
     pub influence: Option<Influence>,
 }
 
 impl OrderSet {
-    /// Whether the members are ordered among themselves. Then only the outer two are ordered with other sets.
+    /// Whether the members act one after the other. Then only the first and the last member are ordered with the
+    /// neighbouring constraint sets.
     fn is_chain(&self) -> bool {
         self.sequential && self.require_all
     }
 
-    /// The members that wait for the previous set. The set must not be empty.
+    /// The members that wait for the previous constraint set. `members` must not be empty.
     fn first_members(&self) -> &[ResourceId] {
         if self.is_chain() { &self.members[..1] } else { &self.members }
     }
 
-    /// The members that the next set waits for. The set must not be empty.
+    /// The members that the next constraint set waits for. `members` must not be empty.
     fn last_members(&self) -> &[ResourceId] {
         if self.is_chain() { &self.members[self.members.len() - 1..] } else { &self.members }
     }
 
-    fn end(&self, member: &ResourceId) -> OrderEnd {
+    fn constraint_end(&self, member: &ResourceId) -> OrderEnd {
         OrderEnd { resource: member.clone(), action: self.action }
     }
 }
 
 impl OrderSets {
-    /// An upper limit for the number of pairs, alternatives included, computed without building them.
+    /// An upper bound for the number of orders that [`Self::pairs`] returns, counting their alternatives. It is
+    /// computed without building them.
     pub fn max_pair_count(&self) -> usize {
         let sets = self.non_empty_sets();
         let mut count: usize = 0;
         for set in sets.iter().filter(|set| set.is_chain()) {
             count = count.saturating_add(set.members.len() - 1);
         }
-        for pair in sets.windows(2) {
-            count = count.saturating_add(pair[0].last_members().len().saturating_mul(pair[1].first_members().len()));
+        for adjacent_sets in sets.windows(2) {
+            count = count.saturating_add(
+                adjacent_sets[0].last_members().len().saturating_mul(adjacent_sets[1].first_members().len()),
+            );
         }
         count
     }
 
-    /// The equivalent orders: first those within each set, then those between the sets.
+    /// Expands the constraint sets into orders between two resources: first those within each constraint set, then
+    /// those between neighbouring ones.
     pub fn pairs(&self) -> Vec<Order> {
         let mut pairs = Vec::new();
         if self.max_pair_count() > MAX_PAIRS {
@@ -104,20 +113,22 @@ impl OrderSets {
         let sets = self.non_empty_sets();
         for set in sets.iter().filter(|set| set.is_chain()) {
             for members in set.members.windows(2) {
-                pairs.push(self.order(set.end(&members[0]), set.end(&members[1])));
+                pairs.push(self.order(set.constraint_end(&members[0]), set.constraint_end(&members[1])));
             }
         }
-        for pair in sets.windows(2) {
-            let first_set = pair[0];
-            let then_set = pair[1];
+        for adjacent_sets in sets.windows(2) {
+            let first_set = adjacent_sets[0];
+            let then_set = adjacent_sets[1];
             for then in then_set.first_members() {
                 if first_set.require_all {
                     for first in first_set.last_members() {
-                        pairs.push(self.order(first_set.end(first), then_set.end(then)));
+                        pairs.push(self.order(first_set.constraint_end(first), then_set.constraint_end(then)));
                     }
                 } else {
-                    let mut order = self.order(first_set.end(&first_set.members[0]), then_set.end(then));
-                    order.alternatives = first_set.members[1..].iter().map(|member| first_set.end(member)).collect();
+                    let mut order =
+                        self.order(first_set.constraint_end(&first_set.members[0]), then_set.constraint_end(then));
+                    order.alternatives =
+                        first_set.members[1..].iter().map(|member| first_set.constraint_end(member)).collect();
                     pairs.push(order);
                 }
             }
@@ -135,23 +146,23 @@ impl OrderSets {
 }
 
 impl ColocationSet {
-    /// The members that are placed with the next set. The set must not be empty.
+    /// The members that are placed with the next constraint set. `members` must not be empty.
     fn dependents(&self) -> &[ResourceId] {
         if self.sequential { &self.members[..1] } else { &self.members }
     }
 
-    /// The members that the previous set is placed with. The set must not be empty.
-    fn primaries(&self) -> &[ResourceId] {
+    /// The members that the previous constraint set is placed with. `members` must not be empty.
+    fn colocation_targets(&self) -> &[ResourceId] {
         if self.sequential { &self.members[self.members.len() - 1..] } else { &self.members }
     }
 
-    fn end(&self, member: &ResourceId) -> ColocationEnd {
+    fn constraint_end(&self, member: &ResourceId) -> ColocationEnd {
         ColocationEnd { resource: member.clone(), role: self.role }
     }
 }
 
 impl ColocationSets {
-    /// An upper limit for the number of pairs, computed without building them.
+    /// An upper bound for the number of colocations that [`Self::pairs`] returns. It is computed without building them.
     pub fn max_pair_count(&self) -> usize {
         let sets = self.non_empty_sets();
         let mut count: usize = 0;
@@ -160,14 +171,17 @@ impl ColocationSets {
             let pairs_within = if self.is_anti_colocation(set) { size.saturating_mul(size - 1) / 2 } else { size - 1 };
             count = count.saturating_add(pairs_within);
         }
-        for pair in sets.windows(2) {
-            count = count.saturating_add(pair[0].dependents().len().saturating_mul(pair[1].primaries().len()));
+        for adjacent_sets in sets.windows(2) {
+            count = count.saturating_add(
+                adjacent_sets[0].dependents().len().saturating_mul(adjacent_sets[1].colocation_targets().len()),
+            );
         }
         count
     }
 
-    /// The equivalent colocations: first those within each set, then those between the sets. `influence_of` gives the
-    /// influence of the dependent resource, and is used if the constraint sets none.
+    /// Expands the constraint sets into colocations of two resources: first those within each constraint set, then
+    /// those between neighbouring ones. `influence_of` gives the influence of the dependent resource, and is used if
+    /// the constraint sets none.
     pub fn pairs(&self, influence_of: impl Fn(&ResourceId) -> Influence) -> Vec<Colocation> {
         let mut pairs = Vec::new();
         if self.max_pair_count() > MAX_PAIRS {
@@ -178,18 +192,23 @@ impl ColocationSets {
         for set in sets.iter().filter(|set| set.sequential) {
             let strength = set.strength.unwrap_or(overall_strength);
             for (position, member) in set.members.iter().enumerate().skip(1) {
-                let start = if self.is_anti_colocation(set) { 0 } else { position - 1 };
-                for earlier in &set.members[start..position] {
-                    pairs.extend(self.colocation(set.end(member), set.end(earlier), strength, &influence_of));
+                let first_partner_index = if self.is_anti_colocation(set) { 0 } else { position - 1 };
+                for earlier_member in &set.members[first_partner_index..position] {
+                    pairs.extend(self.colocation(
+                        set.constraint_end(member),
+                        set.constraint_end(earlier_member),
+                        strength,
+                        &influence_of,
+                    ));
                 }
             }
         }
-        for pair in sets.windows(2) {
-            for dependent in pair[0].dependents() {
-                for primary in pair[1].primaries() {
+        for adjacent_sets in sets.windows(2) {
+            for dependent in adjacent_sets[0].dependents() {
+                for primary in adjacent_sets[1].colocation_targets() {
                     pairs.extend(self.colocation(
-                        pair[0].end(dependent),
-                        pair[1].end(primary),
+                        adjacent_sets[0].constraint_end(dependent),
+                        adjacent_sets[1].constraint_end(primary),
                         overall_strength,
                         &influence_of,
                     ));
@@ -207,7 +226,7 @@ impl ColocationSets {
         matches!(set.strength.map_or(self.strength, |(strength, _)| strength), Strength::Forbidden | Strength::Avoid)
     }
 
-    /// One pair. Returns `None` for a preference with weight 0, which has no effect.
+    /// Builds the colocation of two resources. Returns `None` for a preference with weight 0, which has no effect.
     fn colocation(
         &self,
         resource: ColocationEnd,
@@ -223,7 +242,7 @@ impl ColocationSets {
     }
 }
 
-/// Adds the parts of one document to the map. The first part gets the document's own name if that is free; the others
+/// Inserts the constraints that one document expands to. The first gets the document's name if that is free. The others
 /// get `NAME.2`, `NAME.3` and so on.
 pub fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, values: impl IntoIterator<Item = T>) {
     let prefix = format!("{name}.");
@@ -233,16 +252,16 @@ pub fn insert_numbered<T>(map: &mut BTreeMap<String, T>, name: &str, values: imp
             map.insert(name.to_owned(), value);
             continue;
         }
-        let mut candidate = match next_free_number {
+        let mut candidate_number = match next_free_number {
             Some(number) => number,
-            // Start after the parts that already have names of this form, to keep the search short.
+            // Skip the numbers that earlier `NAME.N` entries probably use, to keep the search short.
             None => 2 + map.range(prefix.clone()..).take_while(|(key, _)| key.starts_with(&prefix)).count(),
         };
-        while map.contains_key(&format!("{prefix}{candidate}")) {
-            candidate += 1;
+        while map.contains_key(&format!("{prefix}{candidate_number}")) {
+            candidate_number += 1;
         }
-        map.insert(format!("{prefix}{candidate}"), value);
-        next_free_number = Some(candidate + 1);
+        map.insert(format!("{prefix}{candidate_number}"), value);
+        next_free_number = Some(candidate_number + 1);
     }
 }
 

@@ -13,29 +13,30 @@ pub const PROMOTABLE: Promotable = Promotable { max: 1, per_node: 1 };
 pub const BUNDLE_REPLICAS_PER_HOST: u32 = 1;
 pub const ORDER_ACTION: OrderAction = OrderAction::Start;
 pub const ORDER_STRENGTH: OrderStrength = OrderStrength::Required;
-/// The strength of locations and colocations.
+/// The default strength of Locations and Colocations.
 pub const STRENGTH: Strength = Strength::Required;
-/// The weight of `Preferred` and `Avoid`.
+/// The default weight of a constraint with the strength `Preferred` or `Avoid`.
 pub const WEIGHT: u32 = 100;
 pub const SET_IS_SEQUENTIAL: bool = true;
 pub const SET_REQUIRES_ALL: bool = true;
 
-/// The name under which a forge shows the status of a commit.
+/// The default name under which a forge (such as GitHub) shows the status of a commit.
 pub fn report_context(cluster_name: &str) -> String {
     format!("hafen/{cluster_name}")
 }
 
-/// What a resource requires before it starts.
+/// The default of a resource's `requires`, which says what must be true before it starts.
 pub fn requires(fencing_enabled: bool) -> Requires {
     if fencing_enabled { Requires::Fencing } else { Requires::Quorum }
 }
 
-/// The number of replicas of a bundle, given how many of them are promoted.
+/// The default number of replicas of a bundle: as many as are promoted, or one.
 pub fn bundle_replicas(promoted: Option<u32>) -> u32 {
     promoted.unwrap_or(1)
 }
 
-/// Whether an order also applies in reverse. Two actions that only must not overlap have no order to reverse.
+/// Whether an Order also applies in reverse by default. `Serialize` only forbids overlap, so it has no order to
+/// reverse.
 pub fn order_is_symmetric(strength: OrderStrength) -> bool {
     strength != OrderStrength::Serialize
 }

@@ -1,15 +1,15 @@
-//! How deeply monitors look (`OCF_CHECK_LEVEL`).
+//! The depth of monitors: how thoroughly an agent checks its service (`OCF_CHECK_LEVEL`).
 
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-/// The variable in which an OCF agent gets the depth.
+/// The environment variable that passes the depth of a monitor to an OCF agent.
 pub const CHECK_LEVEL_VARIABLE: &str = "OCF_CHECK_LEVEL";
 
-/// The depths that OCF defines. Some agents fail at any other.
+/// The monitor depths that OCF defines. Some agents fail with any other value.
 pub const KNOWN_DEPTHS: [u32; 4] = [0, 10, 20, 30];
 
-/// How deeply the monitors of one resource look. None: the agent decides.
+/// The depths (`OCF_CHECK_LEVEL`) of one resource's monitors. Where a depth is `None`, the agent uses its default.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct MonitorDepths {
@@ -18,10 +18,11 @@ pub struct MonitorDepths {
     pub deep: Option<DeepMonitor>,
 }
 
-/// A second monitor that looks deeper and runs less often. Its failure counts as a failure of the monitor.
+/// A second monitor that checks more thoroughly and runs less often. Its failure is handled like a failure of the
+/// regular monitor.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeepMonitor {
-    /// Never zero.
+    /// How often the deep monitor runs. Never zero.
     pub interval: Duration,
     pub timeout: Duration,
     pub depth: u32,

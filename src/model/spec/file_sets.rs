@@ -1,21 +1,22 @@
 //! The files that hafen renders and puts on nodes, as a commit describes them.
 //!
-//! All files of one owner are a *set*. These types are stored as JSON in a section (`state::sections`), so a new field
-//! needs only a default.
+//! The files of one Resource or Files document form a file set. These types are stored as JSON in an extension section
+//! (`state::sections`), so a new field needs only a default.
 
 use crate::{Digest, NodeId, ResourceId, Role, SecretRefs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A program and its arguments. No shell reads them.
+/// A program and its arguments. It is executed directly, without a shell.
 pub type CommandLine = Vec<String>;
 
-/// The owner of a set: `Files/hosts` or `Resource/ldap`.
+/// Identifies a file set by the document that it belongs to, such as `Files/hosts` or `Resource/ldap`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum FileSetId {
-    /// Sets of Files documents sort first, because a node writes them first.
+    /// The file set of a Files document. This variant sorts first, because a node writes these files before those of
+    /// resources.
     Files(String),
     Resource(ResourceId),
 }
@@ -54,7 +55,7 @@ impl From<FileSetId> for String {
     }
 }
 
-/// A text that is not of the form `Files/NAME` or `Resource/NAME`.
+/// The error for a string that is not of the form `Files/NAME` or `Resource/NAME`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("`{0}` owns no files")]
 pub struct ParseFileSetIdError(String);
@@ -71,23 +72,25 @@ impl TryFrom<String> for FileSetId {
     }
 }
 
-/// All sets of a commit, and all that their templates can see of it.
+/// All file sets of a commit, and the data about nodes and services that their templates can read.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSets {
     pub sets: BTreeMap<FileSetId, FileSet>,
-    /// By path in the repository. A `text` of a manifest has the manifest's path, `#` and a digest.
+    /// The source of each template, by its path in the repository. For a template that is written inline as `text`, the
+    /// key is the manifest's path, `#` and a digest.
     pub templates: BTreeMap<String, String>,
     pub nodes: BTreeMap<NodeId, TemplateNode>,
     pub services: BTreeMap<ResourceId, TemplateService>,
 }
 
 impl FileSets {
-    /// The sets that a resource reads: those of Files documents that name it, and its own.
+    /// The file sets that a resource reads: those of Files documents that name the resource, and its own file set.
     pub fn read_by<'a>(&'a self, resource: &'a ResourceId) -> impl Iterator<Item = &'a FileSetId> {
-        let document_sets = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
-        let naming_resource = document_sets.filter(move |(_, set)| set.service.as_ref() == Some(resource));
-        naming_resource.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
+        let document_file_sets = self.sets.iter().take_while(|(id, _)| id.resource().is_none());
+        let file_sets_for_resource =
+            document_file_sets.filter(move |(_, file_set)| file_set.service.as_ref() == Some(resource));
+        file_sets_for_resource.chain(self.sets.get_key_value(&resource.into())).map(|(id, _)| id)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -98,28 +101,34 @@ impl FileSets {
         if self.is_empty() { None } else { self.sets.get(&resource.into()) }
     }
 
-    /// Whether the cluster asks the replicas of a resource whether they are in sync.
+    /// Whether a resource has a `promoteIf` command, which checks whether a replica is in sync.
     pub fn has_promote_if(&self, resource: &ResourceId) -> bool {
-        self.of_resource(resource).is_some_and(|set| set.promote_if.is_some())
+        self.of_resource(resource).is_some_and(|file_set| file_set.promote_if.is_some())
     }
 
-    /// Whether hafen gives the promotion scores of a resource, and not its agent. A move of it then moves the role.
+    /// Whether hafen, and not the agent, chooses which replica of a resource is promoted. A move of such a resource
+    /// moves the promoted role.
     pub fn decides_roles(&self, resource: &ResourceId) -> bool {
-        self.of_resource(resource).is_some_and(|set| set.promotable && (set.unit.is_some() || set.promote_if.is_some()))
+        self.of_resource(resource)
+            .is_some_and(|file_set| file_set.promotable && (file_set.unit.is_some() || file_set.promote_if.is_some()))
     }
 
-    /// What the planner needs: no templates, parameters, secrets or arguments of commands.
+    /// Returns a copy with only what the planner needs. Templates, parameters, secrets and arguments of commands are
+    /// left out.
     pub fn for_planner(&self) -> Self {
-        Self { sets: self.sets.iter().map(|(id, set)| (id.clone(), set.for_planner())).collect(), ..Self::default() }
+        Self {
+            sets: self.sets.iter().map(|(id, file_set)| (id.clone(), file_set.for_planner())).collect(),
+            ..Self::default()
+        }
     }
 }
 
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSet {
-    /// One for each document that adds files.
+    /// The files, grouped by the document that adds them to this file set.
     pub parts: Vec<FileSetPart>,
-    /// What `service()` without a name means.
+    /// The service that the files belong to. In a template, `service()` without an argument returns it.
     pub service: Option<ResourceId>,
     /// The systemd unit that reads the files.
     pub unit: Option<String>,
@@ -127,16 +136,16 @@ pub struct FileSet {
     pub on_change: OnChange,
     pub promote_if: Option<CommandLine>,
     pub rejoin: Option<CommandLine>,
-    /// The nodes that get the set. Each has the digest of a sample rendering for each role, from which a plan tells
-    /// what a commit changes.
+    /// The nodes that get this file set. For each node there is one digest per role, computed from a sample rendering.
+    /// A plan compares these digests to show what a commit changes.
     #[serde(rename = "homes")]
     pub eligible_nodes: BTreeMap<NodeId, Vec<Digest>>,
-    /// Changes with everything in the commit that the set depends on.
+    /// The digest of everything in the commit that this file set depends on. It identifies the version of the file set.
     pub stamp: Digest,
 }
 
 impl FileSet {
-    /// The roles for which the set is rendered. A service starts in the first.
+    /// The roles for which the file set is rendered. A service starts in the first of these roles.
     pub fn roles(&self) -> &'static [Role] {
         if self.promotable { &[Role::Unpromoted, Role::Promoted] } else { &[Role::Started] }
     }
@@ -149,7 +158,7 @@ impl FileSet {
         self.parts.iter().flat_map(|part| &part.files)
     }
 
-    /// The set without its files, and without the arguments of its commands.
+    /// Returns a copy of the file set without its files and without the arguments of its commands.
     fn for_planner(&self) -> Self {
         Self {
             parts: Vec::new(),
@@ -168,13 +177,13 @@ fn without_arguments(command: &[String]) -> CommandLine {
     command.iter().take(1).cloned().collect()
 }
 
-/// The files of one document. Their templates see its parameters and secrets.
+/// The files that one document adds to a file set. Their templates can read that document's parameters and secrets.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSetPart {
     pub params: BTreeMap<String, String>,
     pub secrets: SecretRefs,
-    /// By absolute path.
+    /// How to produce each file, by the file's absolute path on the node.
     pub files: BTreeMap<String, FileSource>,
     pub check: Option<CommandLine>,
 }
@@ -182,13 +191,13 @@ pub struct FileSetPart {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileSource {
-    /// A key of [`FileSets::templates`].
+    /// The file's template, as a key of [`FileSets::templates`].
     pub template: String,
     pub delimiters: Delimiters,
-    /// None: root.
+    /// The user who owns the file. None: root.
     pub owner: Option<String>,
     pub group: Option<String>,
-    /// None: 0644, or 0600 if the template reads a secret.
+    /// The permission bits of the file. None: 0644, or 0600 if the template reads a secret.
     pub mode: Option<u32>,
     pub adopt: bool,
     /// The file is on a file system that another resource mounts.
@@ -203,7 +212,7 @@ pub enum Delimiters {
     Braces,
     /// `[[ ]]`, `[% %]` and `[# #]`, for files that use braces themselves.
     Brackets,
-    /// The text is taken as it is.
+    /// The text is not a template and is copied unchanged.
     None,
 }
 
@@ -213,7 +222,7 @@ pub enum OnChange {
     #[default]
     Restart,
     Reload,
-    /// Nothing: it reads them at its next start.
+    /// Do nothing. The service reads the files at its next start.
     Ignore,
     Command(CommandLine),
 }
@@ -236,13 +245,13 @@ pub struct TemplateNode {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct TemplateService {
-    /// The resource whose node is reported. For a group it is the last member.
+    /// The resource whose node templates see as the node of this service. For a group, this is its last member.
     pub resource: ResourceId,
     pub address: Option<String>,
     pub params: BTreeMap<String, String>,
     #[serde(rename = "homes")]
     pub eligible_nodes: Vec<NodeId>,
-    /// The service is a clone without roles, so it has no single node.
+    /// Whether the service is a clone that is not promotable. Such a service has no single node.
     #[serde(rename = "many")]
     pub is_plain_clone: bool,
 }
@@ -250,15 +259,16 @@ pub struct TemplateService {
 /// Where a resource is placed.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ServicePlacement {
-    /// Where its copies are assigned, by name.
+    /// The nodes to which the resource's instances are assigned, sorted by name.
     pub nodes: Vec<NodeId>,
-    /// Where the only copy runs, or the promoted one. None until it runs there.
+    /// The node on which the only instance runs, or the primary of a promotable clone. None until the instance runs
+    /// there.
     pub node: Option<NodeId>,
 }
 
 pub type ServicePlacements = BTreeMap<ResourceId, ServicePlacement>;
 
-/// The state of a set on a node. Commands of the log contain it: new variants go to the end.
+/// The state of a file set on one node. This enum is serialized in log commands, so add new variants at the end.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FileStatus {
     /// The files are in place, and a running service has loaded them.
@@ -267,7 +277,7 @@ pub enum FileStatus {
     Deferred,
     /// New files have passed their check. The running service has not loaded them yet.
     Outdated,
-    /// A template names the node of this resource, which does not run anywhere yet.
+    /// A template needs the node of this resource, but the resource does not run anywhere yet.
     Waiting(ResourceId),
     /// The files cannot be rendered, checked or written.
     Unfit(String),
@@ -275,21 +285,21 @@ pub enum FileStatus {
     Refused(String),
     /// Somebody changed this file by hand.
     Edited(String),
-    /// The files are gone, and what they replaced is back.
+    /// The files were removed, and any files that they had replaced were restored.
     Removed,
     /// The service has just loaded new files, and has yet to show that it stays up.
     OnTrial,
 }
 
-/// What an action does about the files of its resource.
+/// What an agent's action must do with the configuration files of its resource.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ActionFiles {
-    /// The role after the action.
+    /// The role that the instance has after the action. The files are rendered for this role.
     pub role: Role,
-    /// Runs in place of the agent's action.
+    /// How to make the service load its files. If this is set, it replaces the agent's action.
     pub on_change: Option<OnChange>,
-    /// The last run of the service on this node ended in a failure, a moment ago.
+    /// Whether the service failed on this node shortly before this action.
     pub just_failed: bool,
-    /// Runs before a start.
+    /// The `rejoin` command to run before the start, so that this replica follows the new primary.
     pub rejoin: Option<CommandLine>,
 }

@@ -1,6 +1,7 @@
-//! Guests: what a VirtualMachine document says beyond the Resource that it expands to.
+//! The settings of guests. A VirtualMachine document expands to a Resource, and these types hold the settings that a
+//! Resource has no field for.
 //!
-//! These types are stored as JSON in a section (`state::sections`), so a new field needs only a default.
+//! These types are stored as JSON in an extension section (`state::sections`), so a new field needs only a default.
 
 use crate::{AgentRef, Digest, DiskId, NodeId, ParseError, ParseErrorKind, ResourceId};
 use serde::{Deserialize, Serialize};
@@ -10,11 +11,11 @@ use std::str::FromStr;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The agent of every guest. It is a part of the daemon.
+/// The resource agent of every guest. It is built into the daemon.
 pub const GUEST_AGENT: &str = "ocf:hafen:VirtualMachine";
-/// The directory of the rendered files of guests.
+/// The directory for the rendered domain XML and cloud-init data of guests.
 pub const GUEST_FILES_DIR: &str = "/run/hafen-vm";
-/// Downloaded images and generated CD-ROMs. libvirt's security profiles let guests read from here.
+/// The directory for downloaded images and generated CD-ROMs. libvirt's security profiles let guests read from here.
 pub const GUEST_MEDIA_DIR: &str = "/var/lib/libvirt/images/hafen";
 
 impl AgentRef {
@@ -28,19 +29,19 @@ impl AgentRef {
 #[serde(default)]
 pub struct GuestSpecs {
     pub all: BTreeMap<ResourceId, Arc<Guest>>,
-    /// The names of the images.
+    /// The names of the disk images that the Cluster document defines.
     pub images: Vec<String>,
     pub network: GuestNetwork,
 }
 
-/// How hosts reach each other for replication and live moves.
+/// How hosts reach each other for replication and live migration.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct GuestNetwork {
-    /// The position among the addresses of a node.
+    /// Which network is used, as an index into each node's list of addresses.
     pub link: usize,
     pub connect: Connect,
-    /// DRBD's port for the first pair. Each further pair takes the next free one.
+    /// The TCP port for the first DRBD-replicated disk. Each further disk takes the next free port.
     pub first_port: u16,
 }
 
@@ -53,11 +54,11 @@ impl Default for GuestNetwork {
 /// How one libvirt daemon connects to another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Connect {
-    /// As root, with the host's SSH key.
+    /// Connect over SSH as root, with the host's SSH key.
     Ssh,
-    /// With libvirt's certificates. The guest's memory is encrypted too.
+    /// Connect over TLS with libvirt's certificates. The guest's memory is then encrypted during migration too.
     Tls,
-    /// Without encryption.
+    /// Connect over plain TCP, without encryption.
     Tcp,
 }
 
@@ -71,23 +72,25 @@ pub struct Guest {
     pub bridges: Vec<String>,
     pub cdroms: Vec<DiskImage>,
     pub cloud_init: bool,
-    /// The directory with the state of its TPM.
+    /// The directory in which the guest's emulated TPM stores its state.
     pub tpm: Option<String>,
-    /// The domain comes from a template of the admin, so it may have disks that `disks` does not list.
+    /// Whether the libvirt domain XML comes from the admin's own template. It may then have disks that `disks` does not
+    /// list.
     #[serde(rename = "own_domain")]
     pub has_custom_domain: bool,
     pub shutdown_timeout: Duration,
-    /// The digest of the domain's text. A running guest keeps the domain that it was started with.
+    /// The digest of the libvirt domain XML. A running guest keeps the XML that it was started with.
     pub domain: Digest,
 }
 
 impl Guest {
-    /// Whether one of its disks is at this path, under whatever name.
+    /// Whether the guest has a disk at this path, whatever the disk's name is.
     pub fn has_disk_at(&self, path: &str) -> bool {
         self.disks.iter().any(|(id, disk)| disk.location.source_path(id) == path)
     }
 
-    /// What a guest that was started as `running` gets at its next start. None: it has everything.
+    /// Describes the changes that take effect at the guest's next start. `running` has the settings with which it was
+    /// started. Returns `None` if nothing has changed.
     pub fn pending_changes(&self, running: &Self) -> Option<String> {
         let mut changes = Vec::new();
         if self.memory != running.memory {
@@ -109,7 +112,7 @@ impl Guest {
         self.disks.iter().filter(|(_, disk)| disk.location.is_drbd_pair()).map(|(id, _)| id)
     }
 
-    /// Whether both write to one disk.
+    /// Whether this guest and `other` use the same disk.
     pub fn shares_a_disk(&self, other: &Self) -> bool {
         self.disks.iter().any(|(id, disk)| match disk.location {
             DiskLocation::Device(_) => other.disks.values().any(|other_disk| other_disk.location == disk.location),
@@ -120,17 +123,17 @@ impl Guest {
     }
 }
 
-/// The rendered domain of a guest.
+/// The path of a guest's rendered libvirt domain XML.
 pub fn domain_path(guest: &str) -> String {
     format!("{GUEST_FILES_DIR}/{guest}.xml")
 }
 
-/// The rendered `cloudInit` of a guest.
+/// The path of a guest's rendered cloud-init user data.
 pub fn user_data_path(guest: &str) -> String {
     format!("{GUEST_FILES_DIR}/{guest}.user-data")
 }
 
-/// The CD-ROM from which cloud-init reads.
+/// The path of the CD-ROM image from which a guest's cloud-init reads its data.
 pub fn cloud_init_seed_path(guest: &str) -> String {
     format!("{GUEST_MEDIA_DIR}/{guest}.seed.iso")
 }
@@ -139,7 +142,7 @@ pub fn cloud_init_seed_path(guest: &str) -> String {
 pub struct GuestDisk {
     #[serde(rename = "place")]
     pub location: DiskLocation,
-    /// The minimum size. None: that of the image.
+    /// The minimum size of the disk. None: the size of its image.
     pub size: Option<SizeMib>,
     pub image: Option<DiskImage>,
 }
@@ -149,16 +152,16 @@ pub struct GuestDisk {
 pub enum DiskLocation {
     /// A raw file in this directory.
     Folder(String),
-    /// A logical volume on one node, or on two that DRBD keeps equal: a *pair*.
+    /// An LVM logical volume in this volume group. It is on one node, or on two nodes between which DRBD replicates it.
     Volume { group: String, nodes: Vec<NodeId> },
-    /// An image in this pool of Ceph.
+    /// An RBD image in this Ceph pool.
     Rbd(String),
-    /// A file or block device that hafen never makes, grows or destroys.
+    /// A file or block device that hafen never creates, resizes or deletes.
     Device(String),
 }
 
 impl DiskLocation {
-    /// The nodes with a copy. Empty: all nodes reach the disk.
+    /// The nodes that store a disk replica. Empty for shared storage, which all nodes can reach.
     pub fn nodes(&self) -> &[NodeId] {
         match self {
             Self::Volume { nodes, .. } => nodes,
@@ -174,7 +177,8 @@ impl DiskLocation {
         self.nodes().len() == 2
     }
 
-    /// The other node of a pair.
+    /// The other node of a DRBD-replicated disk. Returns `None` if the disk is not replicated or `node` does not store
+    /// it.
     pub fn peer_of(&self, node: &NodeId) -> Option<&NodeId> {
         if !self.nodes().contains(node) {
             return None;
@@ -182,11 +186,11 @@ impl DiskLocation {
         self.nodes().iter().find(|other| *other != node)
     }
 
-    /// What a guest opens: a path, or `POOL/IMAGE` of Ceph.
+    /// The source of the disk in the guest's domain XML: a path, or `POOL/IMAGE` for Ceph.
     pub fn source_path(&self, disk: &DiskId) -> String {
         match self {
             Self::Folder(dir) => format!("{dir}/{disk}.raw"),
-            // A link to DRBD's device, whose number the manifests do not know.
+            // This is a symbolic link to the DRBD device, because the manifests do not know the device's minor number.
             Self::Volume { .. } if self.is_drbd_pair() => format!("/dev/hafen/{disk}"),
             Self::Volume { group, .. } => format!("/dev/{group}/hafen-{disk}"),
             Self::Rbd(pool) => format!("{pool}/hafen-{disk}"),
@@ -216,7 +220,7 @@ pub struct DiskImage {
 }
 
 impl DiskImage {
-    /// The checked copy on a host.
+    /// The path at which a host stores the image after it has verified the checksum.
     pub fn path(&self) -> String {
         format!("{GUEST_MEDIA_DIR}/{}", self.sha256)
     }
@@ -228,10 +232,10 @@ pub struct SizeMib(pub u64);
 
 impl SizeMib {
     const UNITS: [(&str, u64); 3] = [("TiB", 1 << 20), ("GiB", 1 << 10), ("MiB", 1)];
-    /// 1 PiB, the most that DRBD takes.
+    /// The largest allowed size: 1 PiB, which is DRBD's limit.
     const MAX_MIB: u64 = 1 << 30;
 
-    /// The smallest size that holds so many bytes.
+    /// Converts bytes to MiB, rounding up.
     pub fn from_bytes_ceil(bytes: u64) -> Self {
         Self(bytes.div_ceil(1 << 20))
     }
@@ -243,9 +247,9 @@ impl SizeMib {
 
 impl fmt::Display for SizeMib {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (unit, factor) in Self::UNITS {
-            if self.0 >= factor && self.0.is_multiple_of(factor) {
-                return f.pad(&format!("{}{unit}", self.0 / factor));
+        for (unit, mib_per_unit) in Self::UNITS {
+            if self.0 >= mib_per_unit && self.0.is_multiple_of(mib_per_unit) {
+                return f.pad(&format!("{}{unit}", self.0 / mib_per_unit));
             }
         }
         f.pad("0MiB")
@@ -255,11 +259,11 @@ impl fmt::Display for SizeMib {
 impl FromStr for SizeMib {
     type Err = ParseError;
     fn from_str(text: &str) -> Result<Self, ParseError> {
-        for (unit, factor) in Self::UNITS {
+        for (unit, mib_per_unit) in Self::UNITS {
             if let Some(digits) = text.strip_suffix(unit)
                 && digits.bytes().all(|byte| byte.is_ascii_digit())
                 && let Ok(count) = digits.parse::<u64>()
-                && let mib @ 1..=Self::MAX_MIB = count.saturating_mul(factor)
+                && let mib @ 1..=Self::MAX_MIB = count.saturating_mul(mib_per_unit)
             {
                 return Ok(Self(mib));
             }

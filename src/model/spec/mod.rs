@@ -29,8 +29,8 @@ use std::sync::Arc;
 ///
 /// Built by `manifest::load` (or by a test). All maps are ordered, so that equal manifests give equal bytes.
 ///
-/// The types in it are stored without names of fields, in the log of every released version: add no field to them. New
-/// fields go into a section of `state::sections`.
+/// Do not add serialized fields to this type or the types in it: released versions store them in the log in a format
+/// without field names. Put new data into an extension section (`state::sections`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Spec {
     pub cluster: Cluster,
@@ -45,21 +45,24 @@ pub struct Spec {
     pub colocations: BTreeMap<String, Colocation>,
     pub locations: BTreeMap<String, Location>,
     pub tickets: BTreeMap<String, Ticket>,
-    /// The place of each document, for refusals, plans and `why`.
+    /// The file and line of each document, for error messages, plans and `hafen why`.
     #[serde(with = "map_as_list")]
     pub origins: BTreeMap<ObjectRef, Origin>,
     /// Properties from the agents' metadata at the time of the push. An agent without an entry had no known metadata.
-    /// Stored and sent after the other fields (`state::target`, `state::snapshot`).
+    /// This field is serialized separately, after the others (`state::target`, `state::snapshot`).
     #[serde(skip)]
     pub agents: BTreeMap<AgentRef, AgentTraits>,
-    /// How deeply monitors look. A resource without an entry sets nothing. Nodes read this from the target and not from
-    /// the definition of a claim, so that a change needs no restart. Stored in a section (`state::sections`).
+    /// The check levels of the monitors, for each resource that sets any. Nodes read them from the target commit and
+    /// not from the claim's definition, so a change needs no restart. Stored in an extension section
+    /// (`state::sections`).
     #[serde(skip)]
     pub depths: BTreeMap<ResourceId, MonitorDepths>,
-    /// Stored in a section. No claim pins them: each node remembers which files its services have loaded.
+    /// The file sets of the commit, stored in an extension section (`state::sections`). Claims do not record them: each
+    /// node remembers which files its services have loaded.
     #[serde(skip)]
     pub files: Arc<FileSets>,
-    /// Stored in a section. The state remembers what each guest was started with.
+    /// The guests of the commit, stored in an extension section (`state::sections`). The state separately records the
+    /// settings with which each guest was started.
     #[serde(skip)]
     pub guests: GuestSpecs,
 }
@@ -126,7 +129,8 @@ impl Spec {
         self.clones.iter().find(|(_, clone)| &clone.resource == resource || Some(&clone.resource) == group)
     }
 
-    /// The clone of every resource that has one, for callers that look many of them up ([`Self::clone_of`] searches).
+    /// Maps each cloned resource to its clone. For many look-ups this is faster than [`Self::clone_of`], which searches
+    /// all clones.
     pub fn clones_by_resource(&self) -> BTreeMap<&ResourceId, &CloneSpec> {
         let mut clones = BTreeMap::new();
         for (name, clone) in self.clones.iter().rev() {
@@ -137,8 +141,8 @@ impl Spec {
         clones
     }
 
-    /// The single resources behind a name: the resource itself, the members of a group in order, or the same for the
-    /// resource or group that a clone copies.
+    /// The primitive resources that a name stands for. A resource stands for itself, a group for its members in order,
+    /// and a clone for the primitives of the cloned resource or group.
     pub fn primitives_of<'a>(&'a self, name: &'a ResourceId) -> Vec<&'a ResourceId> {
         if let Some(clone) = self.clones.get(name) {
             return self.primitives_of(&clone.resource);
@@ -159,7 +163,8 @@ impl Spec {
         }
     }
 
-    /// How an instance changes from `old` to `new` without a restart. None: it must be stopped and started.
+    /// How the agent can apply the change from `old` to `new` without a restart. Returns `None` if the instance must be
+    /// stopped and started.
     pub fn reload(&self, old: &Resource, new: &Resource) -> Option<&ReloadSupport> {
         if old.agent != new.agent {
             return None;
@@ -183,11 +188,12 @@ impl Spec {
         old.params == new.params || old.params.iter().any(|(name, value)| new.params.get(name) == Some(value))
     }
 
-    /// Whether two specs agree on what a resource has outside of its definition: depths of monitors, files, a guest.
+    /// Whether a resource has the same monitor depths, file set and guest settings in both specs. These are not a part
+    /// of [`Resource`].
     pub fn has_same_extras(&self, other: &Self, resource: &ResourceId) -> bool {
         self.depths.get(resource) == other.depths.get(resource)
-            && self.files.of_resource(resource).map(|set| set.stamp)
-                == other.files.of_resource(resource).map(|set| set.stamp)
+            && self.files.of_resource(resource).map(|file_set| file_set.stamp)
+                == other.files.of_resource(resource).map(|file_set| file_set.stamp)
             && self.guests.all.get(resource) == other.guests.all.get(resource)
     }
 
@@ -196,7 +202,7 @@ impl Spec {
         self.bundles.iter().find(|(name, bundle)| bundle.parts(name).iter().any(|(_, part)| part == resource))
     }
 
-    /// Why this version plans for a resource, but never runs it. None: it can run.
+    /// Why this version of hafen can plan a resource but cannot run it. Returns `None` if the resource can run.
     pub fn unsupported_reason(&self, name: &ResourceId, resource: &Resource) -> Option<String> {
         if let Some((bundle, _)) = self.bundle_of(name) {
             return Some(format!("what belongs to a Bundle ({bundle})"));
@@ -223,9 +229,10 @@ pub enum Kind {
     Colocation,
     Location,
     Ticket,
-    /// Only `hafen simulate` reads it. A cluster ignores it.
+    /// A failure scenario with its expected result. Only `hafen simulate` reads it, and a cluster ignores it.
     Scenario,
-    /// Adapts a base that several clusters share to one cluster. It is applied first; later steps see only the result.
+    /// Adapts manifests that several clusters share to one cluster. Overlays are applied before the manifests are
+    /// checked.
     Overlay,
     Files,
     VirtualMachine,
@@ -249,7 +256,7 @@ impl Kind {
         Self::Scenario,
         Self::Overlay,
     ];
-    /// The kind that is written like this in the field `kind`.
+    /// Parses the value of a document's `kind` field.
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == name)
     }
@@ -288,13 +295,14 @@ pub struct ObjectRef {
     pub name: String,
 }
 
-/// Where a document's name is written.
+/// A position in a manifest file, such as that of a document's name.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Origin {
+    /// The path of the manifest file.
     pub file: String,
-    /// Counts from 1.
+    /// The line number, counted from 1.
     pub line: u32,
-    /// Counts from 1.
+    /// The column number, counted from 1.
     pub column: u32,
 }
 

@@ -14,7 +14,7 @@ pub struct Cluster {
     pub detection: FailureDetection,
     pub fencing: FencingPolicy,
     pub quorum_loss: QuorumLoss,
-    /// After the cluster starts, how long an earlier member may stay silent before it is fenced.
+    /// After the cluster starts, how long a known member may send no heartbeats before it is fenced.
     pub join_grace: Duration,
     /// A push that removes more resources than this needs the push option `-o allow-removals`.
     pub max_removals: u32,
@@ -23,7 +23,7 @@ pub struct Cluster {
     pub symmetric: bool,
     pub source: Option<GitSource>,
     pub placement: Placement,
-    /// Times for nodes whose own watchdog fences them.
+    /// The lease times for nodes that are fenced by their own watchdog.
     pub watchdog: LeaseTiming,
     /// How many nodes, racks, links or fencing devices may fail at once while every resource still has a node to run
     /// on. A commit that does not guarantee this is refused. 0: no check.
@@ -36,13 +36,14 @@ pub struct Cluster {
     /// windows.
     pub change_windows: Vec<ChangeWindow>,
     pub drift_policy: DriftPolicy,
-    /// Stored in a section of its own (`state::sections`), because older programs do not know it.
+    /// How the scores of a node add up. This is stored in an extension section (`state::sections`), because older
+    /// versions do not know the field.
     #[serde(skip)]
     pub scoring: Scoring,
 }
 
 impl Cluster {
-    /// The settings of a Cluster document that sets none.
+    /// Creates a cluster with this name and default settings.
     pub fn new(name: impl Into<String>) -> Self {
         Self {
             name: name.into(),
@@ -68,10 +69,10 @@ impl Cluster {
 /// What happens to an instance that runs on a node where the cluster did not start it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum DriftPolicy {
-    /// Stop it. But if it is the only instance and may run on that node, keep it and manage it from then on.
+    /// Stop the instance. But if it is the only instance and may run on that node, keep it and manage it from then on.
     #[default]
     Correct,
-    /// Report it, and leave it and the rest of its resource alone. But if it is the only instance and may run on that
+    /// Report the instance, and touch no instance of its resource. But if it is the only instance and may run on that
     /// node, manage it from then on.
     Report,
 }
@@ -88,9 +89,10 @@ pub struct CommitConfirmation {
 }
 
 impl CommitConfirmation {
-    /// Long enough to notice that a database fails to start.
+    /// The default length of a trial. It is long enough to notice that a database fails to start.
     pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(600);
-    /// The usual interval of a monitor.
+    /// The default time for which everything must be healthy before a commit is confirmed. It equals the default
+    /// interval of a monitor.
     pub const DEFAULT_STABLE_TIME: Duration = Duration::from_secs(10);
 }
 
@@ -114,15 +116,15 @@ pub enum Placement {
     /// their priority and of their documents.
     #[default]
     Spread,
-    /// As `Spread`, but place resources that need much capacity first (Pacemaker's `utilization`).
+    /// Like `Spread`, but place resources that need much capacity first (Pacemaker's `utilization`).
     Utilization,
-    /// As `Utilization`, but prefer the node with the most free capacity.
+    /// Like `Utilization`, but prefer the node with the most free capacity.
     Balanced,
-    /// As `Utilization`, but use as few nodes as possible.
+    /// Like `Utilization`, but use as few nodes as possible.
     Minimal,
 }
 
-/// What the sum of a node's scores means.
+/// How the sum of a node's scores affects placement.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum Scoring {
     /// Preferences order the nodes. Only `Forbidden` and `Required` exclude a node.
@@ -133,7 +135,7 @@ pub enum Scoring {
     Pacemaker,
 }
 
-/// When a silent node becomes suspect.
+/// How often nodes send heartbeats, and after what silence a node becomes suspect.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureDetection {
     pub heartbeat: Duration,
@@ -141,7 +143,7 @@ pub struct FailureDetection {
 }
 
 impl FailureDetection {
-    /// For LANs. A time-out of 1.5 s tolerates short stalls of a busy machine.
+    /// The default, meant for LANs. A time-out of 1.5 s tolerates short stalls of a busy machine.
     pub const DEFAULT: Self =
         Self { heartbeat: Duration::from_millis(100), suspect_after: Duration::from_millis(1500) };
     pub const FAST: Self = Self { heartbeat: Duration::from_millis(50), suspect_after: Duration::from_millis(400) };
@@ -150,7 +152,7 @@ impl FailureDetection {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FencingPolicy {
     pub enabled: bool,
-    /// How long one attempt may take: one level with all its devices.
+    /// How long one fencing attempt may take. An attempt uses all devices of one fencing level.
     pub timeout: Duration,
     pub action: FencingAction,
     /// Ignore the result of a device that never passed a test.
@@ -181,19 +183,19 @@ impl FencingPolicy {
         fenced_ms.saturating_add(Self::FENCE_WINDOW_MS) > now_ms
     }
 
-    /// Whether a node stays off after so many recent fencings.
-    pub fn quarantines_after(&self, recent_fences: usize) -> bool {
-        recent_fences > self.max_fences as usize
+    /// Whether a node is left switched off after it was fenced this many times within the last hour.
+    pub fn quarantines_after(&self, recent_fence_count: usize) -> bool {
+        recent_fence_count > self.max_fences as usize
     }
 }
 
 /// Which lost nodes are fenced.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum FenceWhen {
-    /// Only nodes on which something depends.
+    /// Fence a lost node only if a service cannot continue until that node is proven off.
     #[default]
     Needed,
-    /// Every lost node.
+    /// Fence every lost node.
     Always,
 }
 
@@ -222,20 +224,20 @@ pub struct GitSource {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeDefinition {
     pub role: NodeRole,
-    /// One address for each network. The first belongs to link 0.
+    /// The node's address in each network. The networks are called links and numbered from 0, in this order.
     pub addresses: Vec<IpAddr>,
     pub labels: BTreeMap<String, String>,
     pub capacity: BTreeMap<String, i64>,
-    /// Fencing levels, in the order in which they are tried. In a level every device must succeed.
+    /// Fencing levels, in the order in which they are tried. Within a fencing level, every device must succeed.
     pub fencing: Vec<Vec<DeviceId>>,
     /// Only for a [`NodeRole::Remote`] node: the resource that connects to it. The node is available while that
-    /// resource runs. If that resource runs inside another resource, the node is a guest, and restarting the other
-    /// resource is its power switch.
+    /// resource runs. If the connection runs inside a virtual machine or container, this is a Pacemaker guest node. It
+    /// is then fenced by restarting that virtual machine or container.
     pub connection: Option<ResourceId>,
 }
 
 impl NodeDefinition {
-    /// A node whose document sets only the role.
+    /// Creates a node with this role and default settings.
     pub fn new(role: NodeRole) -> Self {
         Self {
             role,
@@ -277,7 +279,8 @@ pub struct FencingDevice {
     pub params: BTreeMap<String, String>,
     /// Secret parameters. The node that runs the agent reads or decrypts them. Their clear text is never in the log.
     pub secrets: SecretRefs,
-    /// The device's name for each node. For a node that is not listed, it is the node's name.
+    /// The name by which the device knows each node, such as an outlet or a virtual machine. The default is the node's
+    /// name.
     pub targets: BTreeMap<NodeId, String>,
     pub timeout: Duration,
     pub delay: Duration,
@@ -291,7 +294,7 @@ impl FencingDevice {
     /// The prefix of Pacemaker's older fence agents. hafen plans for them, but does not run them.
     pub const STONITH_PREFIX: &str = "stonith:";
 
-    /// A device whose document sets only the agent.
+    /// Creates a fencing device with this agent and default settings.
     pub fn new(agent: impl Into<String>) -> Self {
         Self {
             agent: agent.into(),
@@ -305,7 +308,8 @@ impl FencingDevice {
         }
     }
 
-    /// Whether a cluster ever runs this device's agent.
+    /// Whether hafen can use this device. It never runs Pacemaker's older `stonith:` agents, or agents that do not cut
+    /// the power.
     pub fn is_runnable(&self) -> bool {
         let param_names = self.params.keys().chain(self.secrets.keys());
         !self.agent.starts_with(Self::STONITH_PREFIX)

@@ -1,19 +1,19 @@
-//! Tells from a fencing device's settings what its "off" proves: does the device cut power, of which machine, and is
-//! the memory of that machine then lost?
+//! Works out from a fencing device's settings what its "off" proves. Does the device cut the power? Which machine does
+//! it switch? Does that machine lose the contents of its memory?
 //!
 //! An agent that leaves the power on proves nothing about what still runs on the node. So such a device may be in no
 //! fencing level: `validate` refuses it (HA0512), and hafen refuses to run its agent. All agent names are those of
 //! Debian's `fence-agents`.
 //!
-//! Input → output: a [`FencingDevice`] → these answers; the devices of all nodes → the devices that switch another
-//! node's machine. Deliberately absent: what a device reported while it ran (`State::distrusted_devices`).
+//! This module also finds devices that would switch the machine of another node. Deliberately absent: what a device
+//! reported at run time (`State::distrusted_devices`).
 
 use crate::{DeviceId, FencingDevice, NodeId, SecretRef, Spec};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
-/// Says what an agent does instead of cutting power. `params`: the names of its parameters and secrets. None: the agent
-/// cuts power, or hafen does not know it.
+/// Describes what a fence agent does instead of cutting the power. `params` are the names of its parameters and
+/// secrets. Returns `None` if the agent cuts the power, or if hafen does not know it.
 pub fn non_power_fencing_method<'a>(agent: &str, mut params: impl Iterator<Item = &'a String>) -> Option<&'static str> {
     const REVOKES_STORAGE: &str = "takes the storage away";
     const CLOSES_SWITCH_PORTS: &str = "closes ports of a switch";
@@ -44,7 +44,7 @@ pub fn non_power_fencing_method<'a>(agent: &str, mut params: impl Iterator<Item 
     NON_POWER_AGENTS.iter().find(|(name, _)| *name == agent).map(|(_, method)| *method)
 }
 
-/// Agents that talk to the controller of one machine (a BMC). They have no plugs, whatever their protocol.
+/// Agents that talk to the controller of one machine (a BMC). They need no `plug` parameter to select a machine.
 const BMC_AGENTS: [&str; 21] = [
     "fence_alom",
     "fence_amt",
@@ -149,16 +149,16 @@ const CONNECTION_PARAMS: [&str; 46] = [
 const DEFAULT_PORTS: [&str; 6] = ["22", "23", "80", "161", "443", "623"];
 
 /// Parameters that give the address of a device or select one of its machines. They are compared separately.
-const LOCATION_PARAMS: [&str; 10] =
+const ADDRESS_AND_PLUG_PARAMS: [&str; 10] =
     ["ip", "ipaddr", "ipport", "url", "plug", "port", "nodename", "port_as_ip", "system", "systems_uri"];
 
 /// The parameters that can hold the address of a device.
 const ADDRESS_PARAMS: [&str; 3] = ["ip", "ipaddr", "url"];
 
-/// The thing that a device switches for one node.
+/// What a fencing device switches off to fence one node.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum SwitchedUnit {
-    /// The machine that contains the controller.
+    /// The machine that contains the BMC.
     BmcMachine,
     /// The only system of a Redfish service.
     SoleRedfishSystem,
@@ -167,8 +167,8 @@ enum SwitchedUnit {
 }
 
 impl FencingDevice {
-    /// Whether the agent reports "off" for a node that its hypervisor does not know. Agents accept `1`, `yes`, `on` and
-    /// `true` as yes. Any value that is not a clear "no" counts as yes here, to be safe.
+    /// Whether `missing_as_off` is set, so that the agent reports "off" for a node that its hypervisor does not know.
+    /// To be safe, any value other than a clear "no" counts as set.
     pub fn reports_missing_as_off(&self) -> bool {
         self.params.iter().any(|(name, value)| normalize_param_name(name) == "missing_as_off" && is_truthy(value))
             || self.secrets.keys().any(|name| normalize_param_name(name) == "missing_as_off")
@@ -186,9 +186,9 @@ impl FencingDevice {
     }
 
     /// The value of the first of these parameters that is set. An empty value counts as none.
-    fn first_param_of(&self, names: &[&str]) -> Option<&str> {
-        for wanted in names {
-            if let Some((_, value)) = self.params.iter().find(|(name, _)| normalize_param_name(name) == *wanted) {
+    fn first_param_value(&self, names: &[&str]) -> Option<&str> {
+        for wanted_name in names {
+            if let Some((_, value)) = self.params.iter().find(|(name, _)| normalize_param_name(name) == *wanted_name) {
                 let value = value.trim();
                 return if value.is_empty() { None } else { Some(value) };
             }
@@ -196,33 +196,34 @@ impl FencingDevice {
         None
     }
 
-    /// The address of the device, if its parameters give one that is no host name.
+    /// The IP address of the device. Returns `None` if its parameters give a host name or no address.
     pub fn ip_address(&self) -> Option<IpAddr> {
-        parse_host_address(self.first_param_of(&ADDRESS_PARAMS)?)
+        parse_host_address(self.first_param_value(&ADDRESS_PARAMS)?)
     }
 
-    /// The outlet or virtual machine of a node.
+    /// The name of the power outlet or virtual machine that the device switches for this node.
     fn plug<'a>(&'a self, node: &'a NodeId) -> &'a str {
         let target = self.targets.get(node).map(String::as_str);
-        self.first_param_of(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
+        self.first_param_value(&["plug", "port", "nodename"]).or(target).unwrap_or(node.as_str())
     }
 
-    /// Where the agent connects to for this node, as it is written.
+    /// The address to which the fence agent connects for this node, exactly as the manifest spells it.
     fn address<'a>(&'a self, node: &'a NodeId, is_single_machine: bool) -> Option<&'a str> {
-        if is_single_machine && self.first_param_of(&["port_as_ip"]).is_some() {
+        if is_single_machine && self.first_param_value(&["port_as_ip"]).is_some() {
             return Some(self.plug(node));
         }
-        self.first_param_of(&ADDRESS_PARAMS)
+        self.first_param_value(&ADDRESS_PARAMS)
     }
 
-    /// A key for the device that fences `node`. Different spellings of the same device give the same key.
+    /// A string that identifies the physical device that fences `node`. Different spellings of the same address give
+    /// the same string.
     fn device_key(&self, node: &NodeId, name: &DeviceId, is_single_machine: bool, aliases: &HostAliases) -> String {
         let (host, port_in_address) = match self.address(node, is_single_machine) {
             Some(address) => host_and_port(address),
             None => (self.secret_address_key(name), None),
         };
         let host = aliases.get(&host).unwrap_or(&host);
-        let port = self.first_param_of(&["ipport"]).or(port_in_address.as_deref()).unwrap_or_default();
+        let port = self.first_param_value(&["ipport"]).or(port_in_address.as_deref()).unwrap_or_default();
         let port = if DEFAULT_PORTS.contains(&port) { "" } else { port };
         let mut key = format!("{host} {port}");
         let is_known_agent =
@@ -232,7 +233,7 @@ impl FencingDevice {
         }
         for (name, value) in &self.params {
             let name = normalize_param_name(name);
-            if !CONNECTION_PARAMS.contains(&name.as_str()) && !LOCATION_PARAMS.contains(&name.as_str()) {
+            if !CONNECTION_PARAMS.contains(&name.as_str()) && !ADDRESS_AND_PLUG_PARAMS.contains(&name.as_str()) {
                 key += &format!(" {name}={}", value.trim());
             }
         }
@@ -250,14 +251,15 @@ impl FencingDevice {
             "fence_redfish" => None,
             _ => return vec![SwitchedUnit::BmcMachine],
         };
-        let Some(system_path) = target.or(self.first_param_of(&["system", "systems_uri"])) else {
+        let Some(system_path) = target.or(self.first_param_value(&["system", "systems_uri"])) else {
             return vec![SwitchedUnit::SoleRedfishSystem];
         };
         let system = system_path.trim_end_matches('/').rsplit('/').next().unwrap_or(system_path);
         vec![SwitchedUnit::Named(system.to_owned())]
     }
 
-    /// A key for a device whose address is secret. Two such addresses count as equal only if they are in the same file.
+    /// A substitute for the address of a device whose address is a secret. Two secret addresses count as equal only if
+    /// they come from the same file.
     fn secret_address_key(&self, name: &DeviceId) -> String {
         let secret =
             self.secrets.iter().find(|(name, _)| ADDRESS_PARAMS.contains(&normalize_param_name(name).as_str()));
@@ -268,9 +270,9 @@ impl FencingDevice {
         }
     }
 
-    /// Finds the devices that switch the machine of another node. `uses` has one entry for each device in a fencing
-    /// level of a node. Each result is a pair of positions in `uses`: the device, and the first entry that switches the
-    /// same machine for another node. `is_single_machine` says whether a device controls only one machine.
+    /// Finds fencing devices that would switch the same machine for two different nodes. `uses` has one entry for each
+    /// node and each of its devices. Each result is a pair of indexes into `uses`: an entry, and the earlier entry that
+    /// it conflicts with. `is_single_machine` says whether a device controls only one machine.
     pub fn find_conflicts(
         uses: &[(&NodeId, &DeviceId, &FencingDevice)],
         is_single_machine: impl Fn(&FencingDevice) -> bool,
@@ -305,8 +307,8 @@ impl FencingDevice {
     }
 }
 
-/// The earlier uses of one device that may switch the same machine as `unit`. The only system of a Redfish service may
-/// be any of the named ones.
+/// The indexes of earlier entries for the same device that may switch the same machine as `unit`. An entry for a
+/// Redfish service that names no system overlaps with every named system.
 fn overlapping_uses(first_use_by_unit: &BTreeMap<SwitchedUnit, usize>, unit: &SwitchedUnit) -> Vec<usize> {
     match unit {
         SwitchedUnit::Named(_) | SwitchedUnit::BmcMachine => {
@@ -318,11 +320,11 @@ fn overlapping_uses(first_use_by_unit: &BTreeMap<SwitchedUnit, usize>, unit: &Sw
 }
 
 impl Spec {
-    /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A target that was
-    /// accepted earlier stays in force, but without these devices.
+    /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A commit that was
+    /// accepted earlier stays in force, but these devices are not trusted.
     ///
-    /// The agreed state stores these texts, so every node must compute the same ones: change no word of a released
-    /// text.
+    /// The replicated state stores these reasons, so nodes of all versions must compute the same strings. Never reword
+    /// one that was released.
     pub fn unproven_devices(&self) -> BTreeMap<DeviceId, String> {
         let mut reasons = BTreeMap::new();
         for (name, _) in self.devices.iter().filter(|(_, device)| device.reports_missing_as_off()) {
@@ -335,8 +337,8 @@ impl Spec {
         reasons
     }
 
-    /// Devices that two nodes share although each device switches only one machine. It is unknown whose machine that
-    /// is, so these devices are never even tried.
+    /// Devices that two nodes share although each device switches only one machine. It is unknown which node's machine
+    /// that is, so these devices are never used.
     pub fn shared_devices(&self) -> BTreeMap<DeviceId, String> {
         self.shared_devices_with(&BTreeMap::new())
     }
@@ -349,7 +351,7 @@ impl Spec {
         hosts.filter(|host| host.parse::<IpAddr>().is_err()).collect()
     }
 
-    /// Each device of each node.
+    /// One entry for each node and each device in its fencing levels.
     fn device_uses(&self) -> Vec<(&NodeId, &DeviceId, &FencingDevice)> {
         let mut uses = Vec::new();
         for (node, definition) in &self.nodes {
@@ -363,7 +365,8 @@ impl Spec {
         uses
     }
 
-    /// Like [`Self::shared_devices`], if host names have these addresses.
+    /// Like [`Self::shared_devices`], but also detects a device that appears under different host names. `resolved` has
+    /// the IP addresses of each host name.
     pub fn shared_devices_with(&self, resolved: &BTreeMap<String, Vec<IpAddr>>) -> BTreeMap<DeviceId, String> {
         let uses = self.device_uses();
         let aliases = host_aliases(resolved);
@@ -381,7 +384,7 @@ impl Spec {
     }
 }
 
-/// For each name or address of a host, the one name under which that host is compared.
+/// Maps each name and address of a host to one canonical name, so that hosts can be compared.
 type HostAliases = BTreeMap<String, String>;
 
 fn host_aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> HostAliases {
@@ -396,7 +399,8 @@ fn host_aliases(resolved: &BTreeMap<String, Vec<IpAddr>>) -> HostAliases {
     aliases
 }
 
-/// Reads an address as agents do: with leading zeros, a prefix length, a port, or inside a URL.
+/// Parses an IP address as leniently as fence agents do. It may have leading zeros, a prefix length or a port, or be
+/// inside a URL.
 pub fn parse_host_address(text: &str) -> Option<IpAddr> {
     host_and_port(text.trim()).0.parse().ok()
 }
@@ -406,21 +410,22 @@ fn normalize_param_name(name: &str) -> String {
     name.replace('-', "_")
 }
 
-/// `01` and `1` are the same outlet. Names of virtual machines stay as they are.
+/// Removes leading zeros from an outlet number, because `01` and `1` are the same outlet. Names of virtual machines
+/// stay as they are.
 fn normalize_outlet(plug: &str) -> String {
     let plug = plug.trim();
     plug.parse::<u32>().map_or_else(|_| plug.to_owned(), |number| number.to_string())
 }
 
-/// The host in its usual spelling, and the port if the text has one.
+/// Splits an address or URL into its normalized host and its port, if it has one.
 fn host_and_port(text: &str) -> (String, Option<String>) {
     let text = text.split_once("://").map_or(text, |(_, rest)| rest);
     let text = text.split('/').next().unwrap_or(text);
     let text = text.rsplit_once('@').map_or(text, |(_, host)| host);
 
     let (host, port) = match (text.strip_prefix('['), text.rsplit_once(':')) {
-        (Some(bracketed), _) => {
-            let (host, rest) = bracketed.split_once(']').unwrap_or((bracketed, ""));
+        (Some(after_bracket), _) => {
+            let (host, rest) = after_bracket.split_once(']').unwrap_or((after_bracket, ""));
             (host, rest.strip_prefix(':').filter(|port| is_port(port)))
         }
         (None, Some((host, port))) if !host.contains(':') && is_port(port) => (host, Some(port)),
@@ -433,7 +438,7 @@ fn is_port(text: &str) -> bool {
     !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// Whether the value of a switch is anything but a clear "no".
+/// Whether the value of a boolean parameter is anything other than a clear "no".
 fn is_truthy(value: &str) -> bool {
     let value = value.trim().trim_matches('"').to_ascii_lowercase();
     !matches!(value.as_str(), "" | "0" | "no" | "off" | "false")

@@ -8,17 +8,18 @@ use std::str::FromStr;
 use std::time::Duration;
 
 /// One service, as its Resource document describes it. Settings that the document leaves out come from its Group, its
-/// Clone and the Cluster.
-/// Stored without names of fields, in the log of every released version: add no field here. New fields go into a
-/// section of `state::sections`.
+/// Clone and the Cluster. Do not add fields: released versions store this struct in the log in a format without field
+/// names. Put new data into an extension section (`state::sections`).
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Resource {
     pub agent: AgentRef,
     pub params: BTreeMap<String, String>,
     /// Secret parameters. The node that runs the agent reads or decrypts them. Their clear text is never in the log.
     pub secrets: SecretRefs,
-    /// Always has `Start`, `Stop` and `Monitor`. Other operations are there only if the document configures them.
+    /// The settings of each operation. `Start`, `Stop` and `Monitor` are always present, the others only if the
+    /// document configures them.
     pub operations: BTreeMap<OpName, OperationSettings>,
+    /// After how many failures the resource leaves a node, and when failures are forgotten.
     pub failure: FailurePolicy,
     pub stickiness: i32,
     pub priority: i32,
@@ -31,15 +32,15 @@ pub struct Resource {
     pub multiple_active: MultipleActive,
     /// How much of a node's capacity the resource needs.
     pub utilization: BTreeMap<String, i64>,
-    /// The position among all documents. Of two resources with the same priority, the one with the lower rank is placed
-    /// first.
+    /// The position of this resource's document among all documents. Of two resources with the same priority, the one
+    /// with the lower rank is placed first.
     pub rank: u32,
-    /// Whether this resource may move the resources that it is colocated with while they run (`critical` in Pacemaker).
-    /// Used for the members of a group, and for a Colocation that does not set it.
+    /// Whether this resource may cause a move of running resources that it is colocated with (`critical` in Pacemaker).
+    /// This applies to the members of a group, and to each Colocation that sets no influence itself.
     pub influence: Influence,
-    /// The resource (a virtual machine or a container) inside which this one runs. This one runs on the same node,
-    /// starts later, and recovers from a failure by a restart of the outer resource. This version plans for it, but
-    /// does not run it.
+    /// The virtual machine or container inside which this resource runs. This resource runs on the same node and starts
+    /// later. After a failure, the outer resource is restarted. This version can plan such a resource, but does not run
+    /// it.
     pub inside: Option<ResourceId>,
     /// The longest time that the resource may be down after a failure (see `whatif::outage`). None: no limit.
     pub max_outage: Option<Duration>,
@@ -52,7 +53,7 @@ impl Resource {
         Digest::of(&postcard::to_stdvec(&(&self.agent, &self.params)).expect("strings and maps always serialise"))
     }
 
-    /// A resource whose document sets only the agent, in a cluster with fencing that sets no defaults.
+    /// Creates a resource with this agent and the default settings for a cluster with fencing.
     pub fn new(agent: AgentRef) -> Self {
         let operations =
             [OpName::Start, OpName::Stop, OpName::Monitor].map(|name| (name, OperationSettings::new(name, true)));
@@ -79,7 +80,8 @@ impl Resource {
         }
     }
 
-    /// Whether an agent gets the same parameters from both, as far as that is known without decrypting secrets.
+    /// Whether both resources have the same agent, parameters and secrets. Secrets are compared without decrypting
+    /// them.
     pub fn has_same_agent_and_params(&self, other: &Self) -> bool {
         self.agent == other.agent
             && self.params == other.params
@@ -89,7 +91,8 @@ impl Resource {
             })
     }
 
-    /// Whether both are run in the same way. If so, earlier failures of one also count for the other.
+    /// Whether both resources have the same agent, parameters, operations and failure policy. If so, failures under one
+    /// definition still count under the other.
     pub fn has_same_run_settings(&self, other: &Self) -> bool {
         self.has_same_agent_and_params(other) && self.operations == other.operations && self.failure == other.failure
     }
@@ -99,7 +102,8 @@ impl Resource {
         secrets::comparable_params(&self.params, &self.secrets)
     }
 
-    /// Why this version plans for the resource, but never runs it. None: nothing in this definition prevents it.
+    /// Names a setting of this resource that this version of hafen can plan but cannot run. Returns `None` if there is
+    /// no such setting.
     pub fn unsupported_feature(&self) -> Option<String> {
         if !self.agent.is_runnable() {
             return Some(format!("`{}`", self.agent));
@@ -124,7 +128,8 @@ pub enum Influence {
     WhileStopped,
 }
 
-/// `ocf:PROVIDER:TYPE` or `systemd:UNIT`. For the other classes of Pacemaker: `CLASS:TYPE`.
+/// The name of a resource agent: `ocf:PROVIDER:TYPE` or `systemd:UNIT`. Pacemaker's other classes are written
+/// `CLASS:TYPE`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum AgentRef {
     Ocf {
@@ -134,9 +139,11 @@ pub enum AgentRef {
     Systemd {
         unit: String,
     },
-    /// An agent of another class. This version plans for it, but never grants a claim, so it never runs.
+    /// An agent of another Pacemaker class, such as `lsb`. It can appear in plans, but it never gets a claim, so it
+    /// never runs.
     Foreign {
-        /// In a manifest: one of [`AgentRef::FOREIGN_CLASSES`]. In a CIB: any text.
+        /// The agent's class. A manifest allows only [`AgentRef::FOREIGN_CLASSES`], but an imported Pacemaker CIB can
+        /// have any string.
         class: String,
         provider: Option<String>,
         name: String,
@@ -201,7 +208,8 @@ fn is_safe_name(name: &str) -> bool {
         && name.chars().all(|c| c.is_ascii_alphanumeric() || "_-.@\\".contains(c))
 }
 
-/// An agent that never runs may have a path as its name, such as `stonith:external/ipmi`.
+/// Whether each segment of a path is a safe name. Agents that hafen never runs may have a path as their name, such as
+/// `stonith:external/ipmi`.
 fn is_safe_path(path: &str) -> bool {
     path.strip_prefix('/').unwrap_or(path).split('/').all(is_safe_name)
 }
@@ -269,7 +277,7 @@ impl fmt::Display for OpName {
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct OperationSettings {
-    /// Zero: the operation is not repeated. Only monitors are repeated.
+    /// How often a monitor is repeated. Zero for all other operations, and for a monitor that is switched off.
     pub interval: Duration,
     pub timeout: Duration,
     pub on_fail: OnFail,
@@ -278,8 +286,8 @@ pub struct OperationSettings {
 impl OperationSettings {
     /// The time-out of operations that do not set one.
     pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
-    /// The same for the stop of a systemd unit, to which systemd gives 90 s by default. This value is extended for a
-    /// unit with a longer `TimeoutStopSec`.
+    /// The default time-out for stopping a systemd unit. It is above systemd's own default of 90 s, and is extended for
+    /// a unit with a longer `TimeoutStopSec`.
     pub const UNIT_STOP_TIMEOUT: Duration = Duration::from_secs(100);
     /// The interval of monitors that do not set one.
     pub const DEFAULT_INTERVAL: Duration = Duration::from_secs(10);
@@ -290,7 +298,7 @@ impl OperationSettings {
         if is_unit_stop { Self::UNIT_STOP_TIMEOUT } else { Self::DEFAULT_TIMEOUT }
     }
 
-    /// An operation for which no document sets anything.
+    /// The default settings of an operation.
     pub fn new(name: OpName, is_fencing_enabled: bool) -> Self {
         let is_recurring = matches!(name, OpName::Monitor | OpName::MonitorPromoted);
         let on_fail = if name != OpName::Stop {
@@ -366,7 +374,7 @@ impl fmt::Display for Role {
 pub enum TargetRole {
     Started,
     Stopped,
-    /// The same as `Started`: a promotable clone promotes its copies in both cases.
+    /// The same as `Started`: a promotable clone promotes its replicas in both cases.
     Promoted,
     Unpromoted,
 }
@@ -376,10 +384,11 @@ pub enum TargetRole {
 pub enum Requires {
     /// The same as `Quorum`, because every start needs a committed log entry.
     Nothing,
+    /// The cluster must have a quorum.
     Quorum,
     /// All lost nodes must be fenced first.
     Fencing,
-    /// This version plans for it, but does not run it.
+    /// The node must be unfenced first, as in Pacemaker. This version can plan such a resource, but does not run it.
     Unfencing,
 }
 
@@ -396,7 +405,7 @@ pub enum QuorumLoss {
     Fence,
 }
 
-/// What happens when more copies run than are allowed.
+/// What happens when more instances of a resource run than are allowed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Serialize, Deserialize, schemars::JsonSchema)]
 pub enum MultipleActive {
     /// Stop all instances, and start one.
@@ -413,40 +422,42 @@ pub enum MultipleActive {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
     pub members: Vec<ResourceId>,
-    /// See [`Resource::rank`].
+    /// The position of the document among all documents. It breaks ties in the order of placement, like
+    /// [`Resource::rank`].
     pub rank: u32,
 }
 
-/// The most copies that one clone may have. 64 nodes with a hundred copies each are far more than anybody needs, and
-/// the limit keeps a mistyped `max` from filling the memory. Manifests that ask for more are refused.
+/// The maximum number of replicas of one clone. It allows more than a hundred replicas on each of 64 nodes, and keeps a
+/// mistyped `max` from filling the memory. Manifests that ask for more are refused.
 pub const MAX_CLONE_INSTANCES: u32 = 10_000;
 
-/// Several copies of one resource or group.
+/// A clone: a resource or group that runs as several replicas.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CloneSpec {
-    /// A Resource or a Group.
+    /// The name of the Resource or Group that is cloned.
     pub resource: ResourceId,
-    /// None: one copy for each node that may run resources.
+    /// The number of replicas. None: one for each node that may run resources.
     pub max: Option<u32>,
     pub per_node: u32,
     pub promotable: Option<Promotable>,
     pub notify: bool,
-    /// Resources that depend on the clone wait only for the copy on their own node.
+    /// Resources that depend on the clone wait only for the replica on their own node.
     pub interleave: bool,
-    /// Copies start one after the other.
+    /// Whether the replicas start one after the other.
     pub ordered: bool,
-    /// Each copy is a different service, identified by its number.
+    /// Whether each replica is a different service, identified by its number.
     pub globally_unique: bool,
-    /// See [`Resource::rank`].
+    /// The position of the document among all documents. It breaks ties in the order of placement, like
+    /// [`Resource::rank`].
     pub rank: u32,
-    /// The number of running copies after which dependent resources may start. None: they wait for all copies that are
-    /// starting.
+    /// The number of replicas that must run before dependent resources may start. None: they wait for all replicas that
+    /// are starting.
     #[serde(rename = "enough")]
     pub min_running: Option<u32>,
 }
 
 impl CloneSpec {
-    /// A clone whose document sets only the resource.
+    /// Creates a clone of this resource with default settings.
     pub fn new(resource: impl Into<ResourceId>) -> Self {
         Self {
             resource: resource.into(),
@@ -465,7 +476,7 @@ impl CloneSpec {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Promotable {
-    /// The most promoted copies in the cluster.
+    /// The maximum number of promoted replicas in the cluster.
     pub max: u32,
     pub per_node: u32,
 }

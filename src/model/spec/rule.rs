@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// A condition.
+/// A condition on a node's labels and attributes, or on the current time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {
     /// True if all of these are true, or if the list is empty.
@@ -22,13 +22,13 @@ pub enum Rule {
     /// True if at least one of these is true, or if the list is empty.
     Any(Vec<Rule>),
     Label(LabelComparison),
-    /// From the first to the last second, both included. None: no limit on that side.
+    /// True from the first time to the second time, both included. None: no limit on that side.
     Between(Option<UnixTime>, Option<UnixTime>),
-    /// Later than this second.
+    /// True if the current time is later than this time.
     After(UnixTime),
-    /// Earlier than this second.
+    /// True if the current time is earlier than this time.
     Before(UnixTime),
-    /// Every given field must be within its span.
+    /// True if each listed part of the current date and time, such as the weekday, is within its range.
     Calendar(BTreeMap<Field, CalendarRange>),
 }
 
@@ -38,10 +38,10 @@ pub struct LabelComparison {
     /// The name of the label or attribute. `#uname` is the node's name; `#kind` is `cluster`, `remote` or `container`.
     pub key: String,
     pub operator: Operator,
-    /// None for `Exists` and `DoesNotExist`.
+    /// The value to compare with. None for the operators `Exists` and `DoesNotExist`.
     pub value: Option<String>,
-    /// None: `Equal` and `NotEqual` compare text and ignore case. The other operators compare numbers if both sides are
-    /// numbers, otherwise text.
+    /// The type as which both values are compared. If it is `None`, `Equal` and `NotEqual` compare strings and ignore
+    /// case. The other operators then compare numbers if both sides are numbers, and otherwise strings.
     pub compare_as: Option<CompareAs>,
 }
 
@@ -95,11 +95,11 @@ pub enum Field {
     Seconds,
     Minutes,
     Hours,
-    /// 1 to 31.
+    /// The day of the month, 1 to 31.
     Monthdays,
-    /// 1 (Monday) to 7.
+    /// The day of the week, from 1 (Monday) to 7 (Sunday).
     Weekdays,
-    /// 1 to 366.
+    /// The day of the year, 1 to 366.
     Yeardays,
     Months,
     /// The week of the year (ISO 8601).
@@ -213,7 +213,8 @@ impl Rule {
 }
 
 impl LabelComparison {
-    /// Whether the comparison is true for a node with this value, or without one.
+    /// Whether the comparison is true for a node. `node_value` is the value of the node's label, or `None` if it has no
+    /// such label.
     pub fn is_satisfied(&self, node_value: Option<&str>) -> bool {
         match self.operator {
             Operator::Exists => node_value.is_some(),

@@ -7,7 +7,7 @@ use std::ops::{Add, AddAssign, Neg};
 
 /// A preference, from −1,000,000 (never) to +1,000,000 (always), as in Pacemaker Explained, "Scores".
 ///
-/// A sum stays within this range. Minus infinity plus anything is minus infinity, even if the other is plus infinity.
+/// A sum stays within this range. Minus infinity plus any score is minus infinity, even if that score is plus infinity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, Default)]
 #[serde(transparent)]
 pub struct Score(i32);
@@ -20,11 +20,11 @@ impl Score {
     /// The lowest score that does not exclude a node.
     const MIN_FINITE: i64 = Self::NEVER.0 as i64 + 1;
 
-    /// Limits the value to the range.
+    /// Creates a score, clamping the value to ±1,000,000.
     pub fn new(value: i64) -> Self {
         Self(value.clamp(-1_000_000, 1_000_000) as i32)
     }
-    /// A whole number, or `INFINITY` with a sign.
+    /// Parses an integer, `INFINITY`, `+INFINITY` or `-INFINITY`.
     pub fn parse(text: &str) -> Option<Self> {
         match text.trim() {
             "INFINITY" | "+INFINITY" => Some(Self::INFINITY),
@@ -57,7 +57,7 @@ impl Add for Score {
         } else if self.is_infinite() || other.is_infinite() {
             Self::INFINITY
         } else {
-            // Finite preferences never add up to a ban.
+            // A sum of finite scores must never reach minus infinity, which would exclude the node.
             Self::new((i64::from(self.0) + i64::from(other.0)).max(Self::MIN_FINITE))
         }
     }

@@ -10,7 +10,8 @@ pub struct Ticket {
     pub ticket: String,
     /// Resources, groups or clones.
     pub resources: Vec<ResourceId>,
-    /// `Promoted`: only promotion needs the ticket. None: running needs it.
+    /// The role that needs the ticket. `Promoted`: only a promotion needs it. None: the resources cannot run at all
+    /// without it.
     pub role: Option<Role>,
     pub on_loss: OnLoss,
 }
@@ -27,7 +28,7 @@ pub enum OnLoss {
 }
 
 impl OnLoss {
-    /// The default for this role.
+    /// The default reaction to the loss of a ticket that guards this role.
     pub fn default_for(role: Option<Role>) -> Self {
         if role == Some(Role::Promoted) { Self::Demote } else { Self::Stop }
     }

@@ -1,7 +1,8 @@
 //! Change windows: the times of the week when a commit may disturb services.
 //!
-//! Input: windows and the time → output: open, or when a window opens next. People choose these times by their local
-//! clocks, so time zones and summer time count. Nothing that must be safe depends on them.
+//! Input: the windows and the time. Output: whether a window is open, or else when the next one opens. People choose
+//! these times by their local clocks, so time zones and daylight saving time apply. No safety guarantee depends on
+//! change windows.
 //!
 //! Invariant: every input has a result. A window whose time zone is unknown on this machine is closed.
 
@@ -26,19 +27,20 @@ pub enum Weekday {
     Sun,
 }
 
-/// One span of time that repeats on the given days.
+/// A time span in which commits may disturb services. It repeats on the given weekdays.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ChangeWindow {
     /// The days on which the window opens. Empty: every day.
     pub days: BTreeSet<Weekday>,
-    /// In minutes since midnight, 0..1440. If `to` is not later than `from`, the window closes on the next day.
+    /// When the window opens, in minutes since midnight (0..1440).
     pub from: u16,
+    /// When the window closes, in minutes since midnight. If this is not later than `from`, it closes on the next day.
     pub to: u16,
     /// A name of the IANA time zone database.
     pub zone: String,
 }
 
-/// The answer while no window is open.
+/// The error that says that no change window is open now.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WindowsClosed {
     /// When the next window opens. None: no window opens in the next days, or its time zone is unknown.
@@ -92,7 +94,8 @@ impl ChangeWindow {
         self.open_periods(now, 0, SEARCH_AHEAD_DAYS).map(|(from, _)| from).find(|from| from.timestamp() > now)
     }
 
-    /// The periods that begin from `first_day_offset` to `last_day_offset` days after today.
+    /// The opening and closing times of this window on each day from `first_day_offset` to `last_day_offset`, counted
+    /// in days from today.
     fn open_periods(
         &self,
         now: Timestamp,
@@ -113,9 +116,9 @@ impl ChangeWindow {
             return None;
         }
         let closing_day = if self.to > self.from { day } else { day.tomorrow().ok()? };
-        let opens = day.to_datetime(time_of_day(self.from)).to_zoned(zone.clone()).ok()?;
-        let closes = closing_day.to_datetime(time_of_day(self.to)).to_zoned(zone.clone()).ok()?;
-        Some((opens, closes))
+        let opens_at = day.to_datetime(time_of_day(self.from)).to_zoned(zone.clone()).ok()?;
+        let closes_at = closing_day.to_datetime(time_of_day(self.to)).to_zoned(zone.clone()).ok()?;
+        Some((opens_at, closes_at))
     }
 }
 

@@ -1,11 +1,12 @@
-//! Writes an error and its causes as one line, for a log or an answer.
+//! Writes an error and its causes as one line, for a log or an API response.
 //!
 //! The error types of hafen name their cause with `#[source]` and do not repeat it in their own text. So each
 //! caller decides how much to show; a message for a person shows everything.
 
 use std::error::Error;
 
-/// The text of an error and of all its causes, joined by `: `. A text that is already there is not repeated.
+/// The text of an error and of all its causes, joined by `: `. A cause is left out if the message already contains its
+/// text.
 pub fn error_chain(error: &(dyn Error + 'static)) -> String {
     let mut message = error.to_string();
     for cause in causes(error) {

@@ -1,4 +1,5 @@
-//! Text from bytes, whatever system it was saved on; text in quotes; and characters that are not what they look like.
+//! String helpers: decoding files from any operating system, quoting, and finding Unicode characters that look like
+//! others.
 
 pub mod error;
 pub(crate) mod parse_error;
@@ -7,31 +8,31 @@ pub mod suggest;
 
 use std::fmt;
 
-/// Reads UTF-8, or UTF-16 with a byte order mark. In the result no line begins with a mark, and lines end with `\n`.
-/// None: the bytes are no text.
+/// Decodes UTF-8, or UTF-16 with a byte order mark. Removes byte order marks at the start of lines, and converts all
+/// line endings to `\n`. Returns `None` if the bytes are not valid text.
 pub fn decode(bytes: Vec<u8>) -> Option<String> {
     let mut text = match bytes.as_slice() {
         [0xFF, 0xFE, rest @ ..] => decode_utf16(rest, u16::from_le_bytes)?,
         [0xFE, 0xFF, rest @ ..] => decode_utf16(rest, u16::from_be_bytes)?,
         _ => String::from_utf8(bytes).ok()?,
     };
-    // Most texts need no change, and some are large.
+    // Fast path: most files contain neither `\r` nor a byte order mark, and some files are large.
     if memchr::memchr2(b'\r', "\u{FEFF}".as_bytes()[0], text.as_bytes()).is_none() {
         return Some(text);
     }
     if text.starts_with('\u{FEFF}') {
         text.remove(0);
     }
-    // `cat` keeps the mark of every file that it joins.
+    // Files that were concatenated with `cat` can have a byte order mark at the start of any line.
     Some(text.replace("\r\n", "\n").replace('\r', "\n").replace("\n\u{FEFF}", "\n"))
 }
 
-fn decode_utf16(bytes: &[u8], code_unit: fn([u8; 2]) -> u16) -> Option<String> {
+fn decode_utf16(bytes: &[u8], to_code_unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (pairs, []) = bytes.as_chunks::<2>() else { return None };
-    char::decode_utf16(pairs.iter().map(|pair| code_unit(*pair))).collect::<Result<String, _>>().ok()
+    char::decode_utf16(pairs.iter().map(|pair| to_code_unit(*pair))).collect::<Result<String, _>>().ok()
 }
 
-/// A text in double quotes, for JSON and for YAML. Characters that YAML refuses in a file are written as escapes.
+/// Puts a string in double quotes, so that it is valid in JSON and in YAML. Characters that YAML forbids are escaped.
 pub fn quoted(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     for c in serde_json::Value::from(text).to_string().chars() {
@@ -44,7 +45,8 @@ pub fn quoted(text: &str) -> String {
     quoted
 }
 
-/// A character that people take for another one, or do not see. Word processors and web pages put it into copied text.
+/// A Unicode character that is invisible or looks like an ASCII character. Such characters come with text copied from
+/// word processors and web pages.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConfusableChar {
     /// The position in the text, in characters from 1.
@@ -75,7 +77,8 @@ pub fn first_confusable(text: &str) -> Option<ConfusableChar> {
     None
 }
 
-/// None: the character is what it looks like, such as an apostrophe in a word or a dash between two words.
+/// Says why a character is confusing. Returns `None` if it is harmless, such as a typographic apostrophe in a word or a
+/// dash between two words.
 fn describe_confusable(previous_char: char, character: char, next_char: char) -> Option<&'static str> {
     match character {
         '\u{AD}' | '\u{61C}' | '\u{180E}' | '\u{FEFF}' => Some("is invisible"),
@@ -98,8 +101,8 @@ mod tests {
     #[test]
     fn byte_order_marks_encodings_and_line_ends_decode_to_the_same_text() {
         let text = "<a>\n<ä/>\n𝄞\n";
-        let utf16 = |code_unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            "\u{FEFF}".encode_utf16().chain(text.encode_utf16()).flat_map(code_unit).collect()
+        let utf16 = |to_code_unit: fn(u16) -> [u8; 2]| -> Vec<u8> {
+            "\u{FEFF}".encode_utf16().chain(text.encode_utf16()).flat_map(to_code_unit).collect()
         };
         let encodings = [
             text.as_bytes().to_vec(),

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-/// A text that does not have the expected form.
+/// The error for a string that cannot be parsed as the expected kind of value.
 ///
 /// `Display` prints the message and the help in one line. A diagnostic shows them separately.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -59,7 +59,7 @@ impl ParseError {
         }
     }
 
-    /// What to write instead.
+    /// A hint that shows the user the expected syntax.
     pub fn help(&self) -> &'static str {
         match self.kind {
             ParseErrorKind::Agent => "write `ocf:PROVIDER:TYPE` or `systemd:UNIT`",

@@ -1,6 +1,6 @@
-//! Hides secrets in texts for people: values of fields whose names suggest a secret, and passwords inside other texts.
+//! Hides secrets in output: the values of fields whose names suggest a secret, and passwords inside other strings.
 //!
-//! Input → output: the name of a field and its text → the same text with [`REDACTED`] in place of secrets.
+//! Input: the name and the value of a field. Output: the value with [`REDACTED`] in place of secrets.
 //!
 //! Deliberately absent: recognising a secret by its value. A secret in a field with a harmless name stays visible.
 
@@ -14,7 +14,7 @@ const SECRET_KEYWORDS: [&str; 9] =
     ["passw", "passphrase", "secret", "token", "credential", "apikey", "api_key", "private_key", "community"];
 /// A field whose name ends with one of these is secret.
 const SECRET_SUFFIXES: [&str; 3] = ["pass", "key", "pwd"];
-/// A field whose name ends with one of these says where a secret is. It is not secret itself.
+/// A field whose name ends with one of these holds the location of a secret, such as a path. Its value is not hidden.
 const LOCATION_SUFFIXES: [&str; 5] = ["file", "path", "script", "dir", "url"];
 /// Characters that end a value in a text such as `user=a,password=b`.
 const VALUE_TERMINATORS: [char; 8] = [',', ';', '&', ' ', '\t', '\n', '"', '\''];
@@ -30,15 +30,16 @@ pub fn is_secret(name: &str) -> bool {
 /// Secrets shorter than this are not searched for in other texts, because they would be found everywhere by chance.
 const MIN_SECRET_LEN: usize = 4;
 
-/// Known secrets. They are also hidden where other fields repeat them.
+/// Hides the values of secret fields, even where they appear inside other fields.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct SecretRedactor {
-    /// Longest first. Otherwise, if one secret is a part of another, the rest of the longer one would stay visible.
+    /// The known secret values, longest first. If one secret contains another, replacing the shorter one first would
+    /// leave the rest of the longer one visible.
     secrets: Vec<String>,
 }
 
 impl SecretRedactor {
-    /// Collects the values of the secret fields among these.
+    /// Collects the values of all secret fields from these pairs of name and value.
     pub fn from_fields<'a>(fields: impl IntoIterator<Item = (&'a str, &'a str)>) -> Self {
         let mut secrets = Vec::new();
         for (name, text) in fields {
@@ -57,12 +58,13 @@ impl SecretRedactor {
     }
 }
 
-/// The text of a field: [`REDACTED`] if the field is secret, otherwise with passwords inside the text hidden.
+/// The value of a field, safe to display. A secret field gives [`REDACTED`]. In any other field, embedded passwords are
+/// hidden.
 pub fn redact_field(name: &str, text: &str) -> String {
     if is_secret(name) && !text.is_empty() { REDACTED.to_owned() } else { redact(text) }
 }
 
-/// Hides the passwords in addresses (`//user:password@`) and settings (`password=…`).
+/// Hides the passwords in URLs (`//user:password@`) and settings (`password=…`).
 pub fn redact(text: &str) -> String {
     redact_assignments(&redact_url_passwords(text))
 }
@@ -71,13 +73,13 @@ fn redact_url_passwords(text: &str) -> String {
     let mut redacted = String::new();
     let mut rest = text;
     while let Some(slashes_index) = rest.find("//") {
-        let (before, after) = rest.split_at(slashes_index + 2);
-        redacted += before;
-        rest = after;
-        if let Some(password) = find_url_password(after) {
-            redacted += &after[..password.start];
+        let (through_separator, after_separator) = rest.split_at(slashes_index + 2);
+        redacted += through_separator;
+        rest = after_separator;
+        if let Some(password) = find_url_password(after_separator) {
+            redacted += &after_separator[..password.start];
             redacted += REDACTED;
-            rest = &after[password.end..];
+            rest = &after_separator[password.end..];
         }
     }
     redacted + rest
@@ -89,19 +91,19 @@ fn find_url_password(text: &str) -> Option<Range<usize>> {
     if has_invalid_port(&text[..authority_end]) {
         // The colon does not begin a port, so it begins a password that contains a `/`.
         let mut rest_of_url = text[authority_end..].split(char::is_whitespace);
-        if let Some(distance) = rest_of_url.next()?.find('@') {
-            authority_end = segment_end(text, authority_end + distance);
+        if let Some(offset) = rest_of_url.next()?.find('@') {
+            authority_end = segment_end(text, authority_end + offset);
         }
     }
     // Search for the last `@`: a password can contain an `@`, a host name cannot.
     let end = text[..authority_end].rfind('@')?;
-    let colon = text[..end].find(':')?;
-    Some(colon + 1..end)
+    let colon_index = text[..end].find(':')?;
+    Some(colon_index + 1..end)
 }
 
 /// The position of the first `/` or space from `start` on, or the end of the text.
 fn segment_end(text: &str, start: usize) -> usize {
-    text[start..].find(|c: char| c == '/' || c.is_whitespace()).map_or(text.len(), |distance| start + distance)
+    text[start..].find(|c: char| c == '/' || c.is_whitespace()).map_or(text.len(), |offset| start + offset)
 }
 
 /// Whether the host in `[USER@]HOST[:PORT]` is followed by a colon and something other than a port number.
@@ -115,21 +117,23 @@ fn redact_assignments(text: &str) -> String {
     let mut redacted = String::new();
     let mut rest = text;
     while let Some(equals_index) = rest.find('=') {
-        let (before, after) = rest.split_at(equals_index + 1);
-        redacted += before;
+        let (through_separator, after_separator) = rest.split_at(equals_index + 1);
+        redacted += through_separator;
 
-        let name = before[..equals_index].rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
-        let quote = after.chars().next().filter(|c| matches!(c, '"' | '\''));
+        let name = through_separator[..equals_index].rsplit(|c: char| !is_name_char(c)).next().unwrap_or_default();
+        let quote = after_separator.chars().next().filter(|c| matches!(c, '"' | '\''));
         let value_start = quote.map_or(0, char::len_utf8);
         let value_end = match quote {
-            Some(quote) => after[value_start..].find(quote).map_or(after.len(), |end| value_start + end),
-            None => after.find(VALUE_TERMINATORS).unwrap_or(after.len()),
+            Some(quote) => {
+                after_separator[value_start..].find(quote).map_or(after_separator.len(), |end| value_start + end)
+            }
+            None => after_separator.find(VALUE_TERMINATORS).unwrap_or(after_separator.len()),
         };
         rest = if value_end > value_start && is_secret(name) {
-            redacted += &format!("{}{REDACTED}", &after[..value_start]);
-            &after[value_end..]
+            redacted += &format!("{}{REDACTED}", &after_separator[..value_start]);
+            &after_separator[value_end..]
         } else {
-            after
+            after_separator
         };
     }
     redacted + rest

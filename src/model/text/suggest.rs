@@ -2,8 +2,8 @@
 
 use strsim::osa_distance;
 
-/// The longest word that is compared, in bytes. Names have at most 128 characters, and the time grows with the square
-/// of the length.
+/// The longest word that is compared, in bytes. Names have at most 128 characters, and computing the edit distance
+/// takes quadratic time.
 const MAX_WORD_BYTES: usize = 512;
 
 /// The candidate that is most similar to `word`, if the difference can be a typing mistake.
