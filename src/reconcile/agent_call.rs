@@ -23,13 +23,15 @@ pub(crate) struct AgentCall<'a> {
     /// The epoch of the claim. None: a probe without a claim.
     pub epoch: Option<Epoch>,
     pub role: Role,
-    /// For a `notify`: what the instance is notified of.
+    /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
+    /// operation.
     pub notice_round: Option<NoticeRound>,
-    /// For a monitor: whether it is the deep one.
-    pub is_deep: bool,
+    /// Only for a monitor: whether this is the deep monitor, which checks more thoroughly and runs less often.
+    pub is_deep_monitor: bool,
 }
 
-/// One stage of a notice. An instance is notified once for each.
+/// One round of `notify` calls, before or after an announced operation on a clone. Each replica is notified once per
+/// round.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct NoticeRound {
     pub notice: Epoch,
@@ -53,7 +55,7 @@ impl<'a> AgentCall<'a> {
             epoch: None,
             role: Role::Started,
             notice_round: None,
-            is_deep: false,
+            is_deep_monitor: false,
         }
     }
 
@@ -67,7 +69,7 @@ impl<'a> AgentCall<'a> {
         Self { kind, epoch: Some(claim.epoch), role: claim.role, ..Self::probe(key, definition) }
     }
 
-    /// Runs the agent and returns the number of the operation.
+    /// Asks the daemon to run the agent. Returns the id with which the result will come back.
     pub fn run(&self, cx: &Context, out: &mut Output) -> OpId {
         let settings = self.settings(&cx.state);
         let files = files_for_action(cx, self.key, self.kind, self.definition);
@@ -82,8 +84,8 @@ impl<'a> AgentCall<'a> {
             depth: settings.depth,
             peer: self.migration_peer(&cx.state),
             notice: self.notify_data(&cx.state),
-            // In OCF 1.1, `reload` makes the service read its files again.
-            legacy_reload: files.is_some() || self.reloads_by_ocf_1_0(&cx.state),
+            // Changed files always need the action `reload`: in OCF 1.1 too, it makes the service read its files again.
+            legacy_reload: files.is_some() || self.uses_legacy_reload(&cx.state),
             files,
         })
     }
@@ -102,7 +104,7 @@ impl<'a> AgentCall<'a> {
             return ActionSettings { interval: Duration::ZERO, timeout, depth: None };
         }
         let depths = monitor_depths(state, self.key);
-        if self.is_deep
+        if self.is_deep_monitor
             && let Some(DeepMonitor { interval, timeout, depth }) = depths.deep
         {
             return ActionSettings { interval, timeout, depth: Some(depth) };
@@ -131,22 +133,23 @@ impl<'a> AgentCall<'a> {
         }
     }
 
-    /// The lists of a clone's instances for the agent. They come from the notice that it is notified of, or from the
-    /// notice that announced its own action.
+    /// The lists of a clone's replicas that the agent gets as notification variables. For `notify`, they come from the
+    /// announcement of the operation that it reports. For other actions, they come from the announcement of the action
+    /// itself.
     fn notify_data(&self, state: &State) -> Option<Arc<NotifyData>> {
         let notice_id = match self.notice_round {
             Some(round) => round.notice,
             None => state.notice_of(self.kind, self.key)?.0,
         };
         let notice = state.notices.get(&notice_id)?;
-        let moment = self.notice_round.and_then(|round| round.stage.moment());
-        let announced_action = moment.map(|moment| (moment, notice.operation));
+        let notify_phase = self.notice_round.and_then(|round| round.stage.moment());
+        let announced_action = notify_phase.map(|notify_phase| (notify_phase, notice.operation));
         Some(Arc::new(NotifyData { announced_action, instances: notice.copies.clone() }))
     }
 
     /// Whether this agent applies changed parameters with the action of OCF 1.0 (`reload`), and not with that of OCF
     /// 1.1 (`reload-agent`).
-    fn reloads_by_ocf_1_0(&self, state: &State) -> bool {
+    fn uses_legacy_reload(&self, state: &State) -> bool {
         let Some(spec) = state.spec() else { return false };
         let Some(traits) = spec.agents.get(&self.definition.resource.agent) else { return false };
         traits.reload.as_ref().is_some_and(|reload| reload.legacy)
@@ -158,7 +161,8 @@ pub(crate) fn monitor_for_role(definition: &InstanceDefinition, role: Role) -> O
     promoted_monitor(definition, role).or_else(|| definition.resource.operations.get(&OpName::Monitor))
 }
 
-/// The monitor that only promoted instances have.
+/// The settings of the separate monitor for promoted instances. Returns `None` for other roles, or if the resource has
+/// no such monitor.
 fn promoted_monitor(definition: &InstanceDefinition, role: Role) -> Option<&OperationSettings> {
     if role != Role::Promoted {
         return None;
@@ -166,7 +170,7 @@ fn promoted_monitor(definition: &InstanceDefinition, role: Role) -> Option<&Oper
     definition.resource.operations.get(&OpName::MonitorPromoted)
 }
 
-/// The depths that the target sets for the monitors of an instance.
+/// The check levels (`OCF_CHECK_LEVEL`) that the target commit sets for the monitors of an instance.
 pub(crate) fn monitor_depths(state: &State, key: &ClaimKey) -> MonitorDepths {
     state.spec().and_then(|spec| spec.depths.get(&key.instance.resource)).copied().unwrap_or_default()
 }

@@ -1,15 +1,15 @@
-//! Which nodes are heard: by this node, and by the other voters as they report it.
+//! Which nodes' heartbeats arrive, both at this node and, according to their reports, at the other nodes.
 
 use hafen_heartbeat::contacts;
 use hafen_model::{BootId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// What the heartbeats say at one moment. The daemon takes this snapshot.
+/// What this node knows from received heartbeats at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ContactSnapshot {
-    /// The number of the last heartbeat that this node sent. A peer that echoes a later one was alive after this
-    /// snapshot.
+    /// The sequence number of the last heartbeat that this node sent. A peer that echoes a later one was alive after
+    /// this snapshot.
     pub last_sent_seq: u64,
     pub peers: BTreeMap<NodeId, PeerContact>,
 }
@@ -17,11 +17,11 @@ pub struct ContactSnapshot {
 /// What this node knows about one peer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PeerContact {
-    /// The boot that was heard last.
+    /// The peer's boot from which the latest heartbeat came.
     pub boot: BootId,
-    /// How long ago that was, by this node's monotonic clock.
+    /// How long ago the peer's latest heartbeat arrived, by this node's monotonic clock.
     pub age: Duration,
-    /// The highest heartbeat number of this node that this boot has echoed.
+    /// The highest sequence number of this node's heartbeats that the peer's boot has echoed.
     pub echoed_seq: Option<u64>,
     /// Other boots of this peer that were heard, and how long ago. This may be the boot before a reboot, or a clone of
     /// the machine.
@@ -31,16 +31,16 @@ pub struct PeerContact {
     pub reports: BTreeMap<NodeId, (Option<BootId>, Duration)>,
 }
 
-/// A reported silence of up to this many heartbeats is normal. A report is sent one heartbeat after its event,
-/// it is read another heartbeat later, and a datagram may be lost.
+/// A peer may report up to this many missing heartbeats of another node without anything being wrong. The report is
+/// sent one interval late, it is read another interval later, and a datagram may be lost.
 const MAX_NORMAL_SILENT_BEATS: u32 = 4;
 
-/// The heartbeat with this distance from the last one in a snapshot was certainly sent after the present moment.
-/// Snapshots are taken four times a second, and a node sends ten heartbeats a second.
+/// Adding this to the last sequence number in a snapshot gives a heartbeat that is certainly not sent yet. Snapshots
+/// are taken four times a second, and a node sends ten heartbeats a second.
 const FUTURE_SEQ_OFFSET: u64 = 10;
 
 impl ContactSnapshot {
-    /// Converts the table of heartbeats to ages at the moment of its last reading.
+    /// Builds a snapshot from the daemon's table of received heartbeats, as of the time when that table was read.
     pub fn from_table(table: &contacts::HeartbeatContacts) -> Self {
         let mut peers = BTreeMap::new();
         for (name, contact) in &table.peers {
@@ -51,11 +51,11 @@ impl ContactSnapshot {
         Self { last_sent_seq: table.last_sent_seq, peers }
     }
 
-    /// Whether no node's silence is growing towards `suspect_after`. Every node was heard recently, or has been silent
-    /// for so long that the decision about it was made. Then an occasional snapshot is enough.
+    /// Whether no node is about to become suspect. Each node was either heard recently, or has been silent for so long
+    /// that the leader has already decided about it. The daemon may then take snapshots less often.
     pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
-            // One missing heartbeat counts, because the early power check follows the third.
+            // Even one missing heartbeat matters here, because the leader checks the node's power after the third.
             if is_growing_silence(contact.age, heartbeat * 3 / 2, suspect_after) {
                 return false;
             }
@@ -74,43 +74,50 @@ impl ContactSnapshot {
         if &contact.boot == boot { Some(contact.age) } else { contact.other_boots.get(boot).copied() }
     }
 
-    /// Whether this node itself has heard a boot of a peer within the given time.
-    pub fn hears_boot(&self, peer: &NodeId, boot: &BootId, within: Duration) -> bool {
-        self.age(peer, boot).is_some_and(|age| age <= within)
+    /// Whether this node itself has heard a boot of a peer within `max_silence`.
+    pub fn hears_boot(&self, peer: &NodeId, boot: &BootId, max_silence: Duration) -> bool {
+        self.age(peer, boot).is_some_and(|age| age <= max_silence)
     }
 
     /// Whether this boot of a peer was heard recently, by this node or by another one that reports it.
-    pub fn is_boot_heard(&self, peer: &NodeId, boot: &BootId, within: Duration) -> bool {
-        self.hears_boot(peer, boot, within)
-            || self.peers.keys().any(|other| self.reports_hearing(other, peer, boot, within) == Some(true))
+    pub fn is_boot_heard(&self, peer: &NodeId, boot: &BootId, max_silence: Duration) -> bool {
+        self.hears_boot(peer, boot, max_silence)
+            || self.peers.keys().any(|other| self.reports_hearing(other, peer, boot, max_silence) == Some(true))
     }
 
-    /// The number of a heartbeat that is not sent yet. A node that echoes it was alive after this moment.
+    /// The sequence number of a heartbeat that this node has not sent yet. A peer that echoes it was alive after this
+    /// moment.
     pub fn future_seq(&self) -> u64 {
         self.last_sent_seq + FUTURE_SEQ_OFFSET
     }
 
-    /// Whether a boot of a peer has echoed this number or a later one.
+    /// Whether a boot of a peer has echoed this node's heartbeat with the sequence number `seq`, or a later one.
     pub fn has_echoed(&self, peer: &NodeId, boot: &BootId, seq: u64) -> bool {
         let contact = self.peers.get(peer).filter(|contact| &contact.boot == boot);
         contact.and_then(|contact| contact.echoed_seq).is_some_and(|echoed| echoed >= seq)
     }
 
-    /// Whether this peer was heard within the given time, with any boot.
-    pub fn hears(&self, peer: &NodeId, within: Duration) -> bool {
-        self.peers.get(peer).is_some_and(|contact| contact.age <= within)
+    /// Whether this peer was heard within `max_silence`, with any boot.
+    pub fn hears(&self, peer: &NodeId, max_silence: Duration) -> bool {
+        self.peers.get(peer).is_some_and(|contact| contact.age <= max_silence)
     }
 
-    /// How many of these voters a boot of a peer has not heard within the given time, by its own last report. If that
-    /// is half of all voters, the peer has lost the quorum and stops services that need one, although this node still
-    /// hears it. The time since that report does not count.
-    pub fn count_missed_voters(&self, peer: &NodeId, boot: &BootId, voters: &[&NodeId], within: Duration) -> usize {
+    /// Counts the `voters` that a peer has not heard for longer than `max_silence`, according to its last report. If
+    /// that is half of all voters, the peer has lost the quorum, even if this node still hears it. The time since the
+    /// report is not counted as silence.
+    pub fn count_missed_voters(
+        &self,
+        peer: &NodeId,
+        boot: &BootId,
+        voters: &[&NodeId],
+        max_silence: Duration,
+    ) -> usize {
         let Some(contact) = self.peers.get(peer).filter(|contact| &contact.boot == boot) else { return 0 };
         let mut missed_count = 0;
         for &voter in voters {
             if voter != peer
                 && let Some((_, age)) = contact.reports.get(voter)
-                && age.saturating_sub(contact.age) > within
+                && age.saturating_sub(contact.age) > max_silence
             {
                 missed_count += 1;
             }
@@ -118,27 +125,27 @@ impl ContactSnapshot {
         missed_count
     }
 
-    /// Whether `voter` reports that it has heard this boot of `peer` within the given time. None: it reports nothing,
-    /// or it hears another boot of `peer`. If it has not heard that other boot for longer than this time either, the
-    /// answer is false.
-    pub fn reports_hearing(&self, voter: &NodeId, peer: &NodeId, boot: &BootId, within: Duration) -> Option<bool> {
-        let contact = self.peers.get(voter).filter(|contact| contact.age <= within)?;
+    /// Whether `voter` reports that it has heard this boot of `peer` within `max_silence`. Returns `None` if the voter
+    /// has no recent report about the peer, or currently hears another boot of the peer.
+    pub fn reports_hearing(&self, voter: &NodeId, peer: &NodeId, boot: &BootId, max_silence: Duration) -> Option<bool> {
+        let contact = self.peers.get(voter).filter(|contact| contact.age <= max_silence)?;
         let (heard_boot, age) = contact.reports.get(peer)?;
         match heard_boot {
-            Some(heard_boot) if heard_boot != boot && *age <= within => None,
-            Some(_) => Some(*age <= within),
+            Some(heard_boot) if heard_boot != boot && *age <= max_silence => None,
+            Some(_) => Some(*age <= max_silence),
             None => Some(false),
         }
     }
 }
 
 impl PeerContact {
-    /// None: no boot of the peer was heard.
+    /// Builds the contact from the peer's entry in the heartbeat table. Returns `None` if no heartbeat of the peer has
+    /// arrived.
     fn from_table(table: &contacts::HeartbeatContacts, contact: &contacts::HeartbeatContact) -> Option<Self> {
-        let current = contact.current_boot()?;
+        let current_boot = contact.current_boot()?;
         let mut other_boots = BTreeMap::new();
         for other in &contact.boots {
-            if other.incarnation.boot != current.incarnation.boot {
+            if other.incarnation.boot != current_boot.incarnation.boot {
                 other_boots.insert(other.incarnation.boot.clone(), table.silence_since(other.last_heard));
             }
         }
@@ -148,18 +155,19 @@ impl PeerContact {
             reports.insert(node.clone(), (boot, table.as_of.saturating_sub(report.heard_at)));
         }
         Some(Self {
-            boot: current.incarnation.boot.clone(),
-            age: table.silence_since(current.last_heard),
-            echoed_seq: current.echoed_seq,
+            boot: current_boot.incarnation.boot.clone(),
+            age: table.silence_since(current_boot.last_heard),
+            echoed_seq: current_boot.echoed_seq,
             other_boots,
             reports,
         })
     }
 }
 
-/// Whether a silence is longer than `normal`, but not so long that the decision about it must have been made.
-fn is_growing_silence(silence: Duration, normal: Duration, suspect_after: Duration) -> bool {
-    silence > normal && silence <= suspect_after * 2
+/// Whether a node has been silent for longer than `normal_silence`, but not so long that the leader must already have
+/// decided about it.
+fn is_growing_silence(silence: Duration, normal_silence: Duration, suspect_after: Duration) -> bool {
+    silence > normal_silence && silence <= suspect_after * 2
 }
 
 #[cfg(test)]

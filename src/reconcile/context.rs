@@ -1,4 +1,4 @@
-//! What a node knows during one step. Every part of the node reads it, and only [`crate::Node`] writes it.
+//! What a node knows during one step. Every component of the node reads it, and only [`crate::Node`] writes it.
 
 use crate::joins::JoinTracker;
 use crate::{ContactSnapshot, MAX_POLL_INTERVAL, ReconcilerConfig};
@@ -13,37 +13,40 @@ use std::time::Duration;
 /// If the daemon's loop stalled for longer than this, it has missed heartbeats. Then it listens for a while before it
 /// suspects other nodes. The time is [`MAX_POLL_INTERVAL`] plus the delay that is normal on a busy machine.
 const STALL_THRESHOLD: Duration = Duration::from_millis(MAX_POLL_INTERVAL.as_millis() as u64 + 400);
-/// How long a new leader waits for a boot that it has never heard, if no `Cluster` document sets `joinGrace`.
+/// How long a new leader waits for the first heartbeat of a node before it suspects the node, if no `Cluster` document
+/// sets `joinGrace`.
 const DEFAULT_JOIN_GRACE: Duration = Duration::from_secs(120);
 
-/// The facts from which all decisions are made.
+/// Everything that a node's decisions are based on: the committed state, the heartbeats and the time.
 #[derive(Clone)]
 pub(crate) struct Context {
     pub config: ReconcilerConfig,
     /// The newest committed state.
     pub state: Arc<State>,
-    /// The steps that are left to do in that state.
+    /// The planned steps that are left to do in `state`, with their dependencies.
     pub graph: Arc<Graph>,
     pub leadership: Leadership,
     pub contacts: ContactSnapshot,
     pub joins: JoinTracker,
-    /// Monotonic time.
+    /// The monotonic time of the current step.
     pub now: Duration,
     pub wall_ms: u64,
     /// When this daemon started.
     pub started_at: Duration,
     /// Until this time the node suspects nobody, because its daemon stalled and missed heartbeats.
     pub stall_grace_until: Duration,
-    /// Set when this daemon stalled: the number of a heartbeat that it sends afterwards. A node that echoes this number
-    /// has answered after the stall.
+    /// The sequence number of a heartbeat that this daemon sends after its last stall. A node that echoes this number
+    /// was alive after the stall. None: the daemon has never stalled.
     pub seq_after_stall: Option<u64>,
     /// When the list of voters last changed.
-    pub voters_since: Duration,
-    /// Since when a majority of the voters is not heard, or the lease runs low. None: there is a quorum.
+    pub voters_changed_at: Duration,
+    /// Since when this node has had no quorum: it hears no majority of the voters, or its watchdog lease is about to
+    /// expire. None: it has a quorum.
     pub isolated_since: Option<Duration>,
     /// When this node was asked to leave the cluster.
     pub leaving_since: Option<Duration>,
-    /// The generation that `hafen recover` has begun on this node. 0: it has begun none.
+    /// The cluster's generation number after `hafen recover` was run on this node. Each recovery raises that number. 0:
+    /// no recovery was run here.
     pub recovery_generation: u64,
 }
 
@@ -61,7 +64,7 @@ impl Context {
             started_at: now,
             stall_grace_until: now,
             seq_after_stall: None,
-            voters_since: now,
+            voters_changed_at: now,
             isolated_since: None,
             leaving_since: None,
             recovery_generation: 0,
@@ -80,7 +83,7 @@ impl Context {
 
     pub fn set_leadership(&mut self, leadership: Leadership) {
         if leadership.voters != self.leadership.voters {
-            self.voters_since = self.now;
+            self.voters_changed_at = self.now;
         }
         self.leadership = leadership;
     }
@@ -90,13 +93,13 @@ impl Context {
         &self.config.node
     }
 
-    /// The boot and the daemon of this node.
+    /// Identifies this run of the daemon: the boot id, and how often the daemon was started on this boot.
     pub fn incarnation(&self) -> &Incarnation {
         &self.config.incarnation
     }
 
     /// What the state says about this node. It may be about an earlier boot.
-    pub fn own_node(&self) -> Option<&NodeState> {
+    pub fn own_node_state(&self) -> Option<&NodeState> {
         self.state.nodes.get(self.node())
     }
 
@@ -105,21 +108,22 @@ impl Context {
         self.now.saturating_sub(since)
     }
 
-    pub fn detection(&self) -> FailureDetection {
+    pub fn failure_detection(&self) -> FailureDetection {
         self.state.spec().map_or(FailureDetection::DEFAULT, |spec| spec.cluster.detection)
     }
 
     pub fn suspect_after(&self) -> Duration {
-        self.detection().suspect_after
+        self.failure_detection().suspect_after
     }
 
     pub fn join_grace(&self) -> Duration {
         self.state.spec().map_or(DEFAULT_JOIN_GRACE, |spec| spec.cluster.join_grace)
     }
 
-    /// Whether the `Join` of this incarnation is applied.
+    /// Whether this run of the daemon is a member of the cluster: its `Join` command is applied, and it has neither
+    /// left nor been fenced.
     pub fn has_joined(&self) -> bool {
-        let Some(node) = self.own_node() else { return false };
+        let Some(node) = self.own_node_state() else { return false };
         node.incarnation == *self.incarnation()
             && !node.fenced_boots.contains(&self.incarnation().boot)
             && node.membership != Membership::Left
@@ -152,12 +156,13 @@ impl Context {
         self.now < self.stall_grace_until
     }
 
-    /// Whether `hafen recover` has left this node with a log that may be old, and the state does not know that yet.
+    /// Whether `hafen recover` was run on this node and the log entry that records this is not applied yet. Until then
+    /// the state may be outdated.
     pub fn is_recovering(&self) -> bool {
         self.state.generation < self.recovery_generation
     }
 
-    /// Whether the `LeaderStart` of this incarnation for the current term is applied.
+    /// Whether this daemon's `LeaderStart` command for the current term is applied. Only then may it act as the leader.
     pub fn has_started_leading(&self) -> bool {
         let Some(leader) = &self.state.leader else { return false };
         leader.incarnation == *self.incarnation() && leader.term == self.leadership.term
@@ -188,7 +193,7 @@ impl Context {
         self.state.claims_of(resource).any(|(key, _)| &key.node == self.node())
     }
 
-    /// The claim on this key, if this incarnation has it.
+    /// The claim with this key, if it belongs to this run of the daemon.
     pub fn own_claim(&self, key: &ClaimKey) -> Option<&Claim> {
         let claim = self.state.claims.get(key)?;
         let is_same_boot = claim.incarnation.boot == self.incarnation().boot;
@@ -198,20 +203,22 @@ impl Context {
         None
     }
 
-    /// The claim on this key, if this incarnation has it and it has this epoch.
+    /// The claim with this key, if it belongs to this run of the daemon and has this epoch.
     pub fn own_claim_with_epoch(&self, key: &ClaimKey, epoch: Epoch) -> Option<&Claim> {
         self.own_claim(key).filter(|claim| claim.epoch == epoch)
     }
 
-    /// The key under which a resource without a claim is probed here. A clone is probed as its first instance.
+    /// The claim key that identifies the probe of a resource without a claim on this node. A clone is probed as its
+    /// replica 0.
     pub fn probe_key(&self, resource: &ResourceId) -> ClaimKey {
         let is_cloned = self.state.spec().is_some_and(|spec| spec.clone_of(resource).is_some());
         let number = if is_cloned { Some(0) } else { None };
         ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: self.node().clone() }
     }
 
-    /// The command that moves a claim of this node to another phase, decided from the newest state.
-    pub fn advance_command(&self, key: &ClaimKey, epoch: Epoch, to: Phase) -> Command {
+    /// The command that moves a claim of this node to another phase. If the feature level allows it, the command names
+    /// the log index on which the decision was based.
+    pub fn advance_phase_command(&self, key: &ClaimKey, epoch: Epoch, to: Phase) -> Command {
         let key = key.clone();
         let incarnation = self.incarnation().clone();
         if self.state.feature_level >= SEEN_INDEX_LEVEL {

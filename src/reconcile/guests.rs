@@ -1,5 +1,5 @@
-//! When each guest is reconciled on this node: after every change in the log that concerns the guest, and after the
-//! pause that its last run asked for.
+//! Schedules the reconciliation of each guest on this node. A run is due after every change in the log that concerns
+//! the guest, and after the delay that the previous run asked for.
 //!
 //! Deliberately absent: what a run does. The crate `hafen-guest` decides that.
 
@@ -13,7 +13,7 @@ use std::time::Duration;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct GuestScheduler {
     schedules: BTreeMap<ResourceId, GuestSchedule>,
-    /// The state from which the fingerprints were last taken.
+    /// The log index of the state from which the guests' fingerprints were last computed.
     state_index: Option<LogIndex>,
 }
 
@@ -24,7 +24,7 @@ struct GuestSchedule {
     due_at: Option<Duration>,
 }
 
-/// Changes with everything that a run depends on.
+/// Summarises the parts of the state that concern one guest. When it changes, the guest is reconciled again.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 struct GuestFingerprint {
     changed_at: LogIndex,
@@ -36,7 +36,8 @@ impl GuestScheduler {
     pub fn on_reconciled(&mut self, guest: &ResourceId, requeue_after: Option<Duration>, now: Duration) {
         let Some(schedule) = self.schedules.get_mut(guest) else { return };
         schedule.is_running = false;
-        // A change during the run has already made the guest due.
+        // If `due_at` is set, the state changed during the run and the guest is already due again. Keep that earlier
+        // time.
         if schedule.due_at.is_none() {
             schedule.due_at = requeue_after.map(|pause| now + pause);
         }
@@ -62,7 +63,7 @@ impl GuestScheduler {
     }
 
     fn schedule_changed_guests(&mut self, cx: &Context) {
-        let fingerprints = fingerprints(cx);
+        let fingerprints = guest_fingerprints(cx);
         self.schedules.retain(|guest, schedule| schedule.is_running || fingerprints.contains_key(guest));
         for (guest, fingerprint) in fingerprints {
             let schedule = self.schedules.entry(guest).or_default();
@@ -75,7 +76,8 @@ impl GuestScheduler {
 }
 
 impl GuestFingerprint {
-    /// The fingerprint of a guest under a target that was accepted in this entry, without its disks.
+    /// Computes a guest's fingerprint from its claims. `accepted_at` is the log index at which the target commit was
+    /// accepted. The caller adds the changes of the guest's disks.
     fn new(cx: &Context, guest: &ResourceId, accepted_at: LogIndex) -> Self {
         Self {
             changed_at: cx.state.claims_of(guest).map(|(_, claim)| claim.changed_at).fold(accepted_at, Ord::max),
@@ -85,8 +87,8 @@ impl GuestFingerprint {
     }
 }
 
-/// The fingerprints of the guests of the target, of those that still have claims, and of those whose disks are kept.
-fn fingerprints(cx: &Context) -> BTreeMap<ResourceId, GuestFingerprint> {
+/// The fingerprint of each guest that is in the target commit, still has a claim, or still has a disk.
+fn guest_fingerprints(cx: &Context) -> BTreeMap<ResourceId, GuestFingerprint> {
     let mut fingerprints = BTreeMap::new();
     let Some(spec) = cx.state.spec() else { return fingerprints };
     let Some(target) = &cx.state.target else { return fingerprints };

@@ -1,9 +1,9 @@
 //! What a node does without a quorum: it may monitor its services, restart them in place, and stop them. Nothing else.
 //!
 //! Nothing can be committed, so a service that is stopped here keeps its claim until the quorum is back. Then the node
-//! settles these claims: it repeats the stop under a committed claim, a probe sees the service stopped, and the claim
-//! is released. A new `Join` is not needed for that. It would only discard the node's probe results, and the node would
-//! have to probe everything again.
+//! records the stop in the log and repeats it, a probe sees the service stopped, and the claim is released. A new
+//! `Join` is not needed for that. It would only discard the node's probe results, and the node would have to probe
+//! everything again.
 
 use crate::context::Context;
 use crate::fencing::lease::Lease;
@@ -19,33 +19,34 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// What this node has done to its services without a commit.
+/// Tracks the stops and restarts that this node has run without a quorum, which the log does not know about.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Isolation {
-    /// Claims whose instances were stopped here without a commit.
+    /// The instances that this node has stopped without recording it in the log, each with the epoch of its claim.
     stopped_claims: BTreeMap<ClaimKey, Epoch>,
-    /// Stops that failed. Each is tried only once: after that, the other nodes must fence this node.
+    /// The instances whose stop failed while there was no quorum. Each stop is tried only once: after that, the other
+    /// nodes must fence this node.
     failed_stops: BTreeMap<ClaimKey, Epoch>,
     /// Instances that are being restarted in place.
-    restarting: BTreeMap<ClaimKey, Epoch>,
-    /// The operations that this node has begun without a commit.
+    restarting_instances: BTreeMap<ClaimKey, Epoch>,
+    /// The running starts and stops that the log does not know about, because they began without a quorum.
     uncommitted_ops: BTreeMap<ClaimKey, (Epoch, UncommittedPhase)>,
     /// How often each instance was restarted since the quorum was lost.
     restart_counts: BTreeMap<ClaimKey, u32>,
-    /// Whether this node knows of a maintenance.
+    /// Whether this node is in maintenance, or the state has any maintenance override.
     in_maintenance: bool,
     /// When this node learned that the last maintenance was over.
     maintenance_ended_at: Option<Duration>,
 }
 
-/// Why this node begins or ends to act without a quorum.
+/// Why this node begins or ceases to act as a node without a quorum.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum QuorumChange {
     Lost {
         heard_voters: usize,
         voter_count: usize,
     },
-    /// No heartbeat was acknowledged for this long.
+    /// The watchdog lease is about to expire: the newest heartbeat that the leader acknowledged was sent `age` ago.
     LeaseLow {
         age: Duration,
     },
@@ -78,13 +79,14 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
         }
         return None;
     }
-    // A low lease counts at once, because the leader counts from its last acknowledgement, whatever happened here.
+    // A lease that is about to expire gets no grace time. The leader counts from its last acknowledgement, even if this
+    // daemon was stalled.
     if let Some(age) = low_lease_age {
         return Some(QuorumChange::LeaseLow { age });
     }
-    // A daemon that has just started or stalled has not had time to hear the others. Neither has one whose list of
-    // voters has just changed.
-    let listening_since = cx.started_at.max(cx.voters_since);
+    // Allow a grace time after the daemon has started or stalled, or the list of voters has changed. Heartbeats may not
+    // have arrived yet.
+    let listening_since = cx.started_at.max(cx.voters_changed_at);
     if hears_majority || cx.is_in_stall_grace() || cx.now < listening_since + cx.suspect_after() {
         return None;
     }
@@ -92,7 +94,7 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
 }
 
 impl Isolation {
-    /// Whether the instance was stopped here without a commit.
+    /// Whether this node has stopped the instance without recording that in the log.
     pub fn has_stopped(&self, key: &ClaimKey) -> bool {
         self.stopped_claims.contains_key(key)
     }
@@ -102,12 +104,12 @@ impl Isolation {
         self.stopped_claims.get(key) == Some(&claim.epoch) || ops.is_releasing(key)
     }
 
-    /// Whether an instance was stopped here that still looks in the log as if it ran.
+    /// Whether this node has stopped any instance that the log still lists as running.
     pub fn has_uncommitted_stops(&self) -> bool {
         !self.stopped_claims.is_empty()
     }
 
-    /// What this node knows of its own instances while the log does not.
+    /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
     pub fn uncommitted_phases(&self, cx: &Context, ops: &ClaimOps) -> BTreeMap<ClaimKey, UncommittedPhase> {
         let mut phases = BTreeMap::new();
         if !cx.is_isolated() && self.stopped_claims.is_empty() && self.uncommitted_ops.is_empty() {
@@ -150,13 +152,14 @@ impl Isolation {
     pub fn on_quorum_regained(&mut self, ops: &ClaimOps) {
         self.failed_stops.clear();
         self.restart_counts.clear();
-        // With a quorum, the log says what starts. So a restart that is still stopping ends like any other stop.
-        self.restarting.clear();
-        self.uncommitted_ops.retain(|key, _| !ops.is_free(key));
+        // With a quorum, the leader decides what starts. So a local restart that is still in its stop ends after that
+        // stop.
+        self.restarting_instances.clear();
+        self.uncommitted_ops.retain(|key, _| !ops.is_instance_idle(key));
     }
 
-    /// With a quorum, proposes the phase `Stopping` for what was stopped without a commit. The stop is then repeated,
-    /// and only after that can the claim be released.
+    /// Once the quorum is back, proposes the phase `Stopping` for each instance that was stopped without it. The stop
+    /// is then repeated, and only after that can the claim be released.
     pub fn commit_stops(&mut self, cx: &Context, out: &mut Output) {
         if cx.is_isolated() {
             return;
@@ -165,12 +168,12 @@ impl Isolation {
             cx.own_claim_with_epoch(key, *epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
         });
         for (key, epoch) in &self.stopped_claims {
-            out.propose_for_claim(key, cx.advance_command(key, *epoch, Phase::Stopping));
+            out.propose_for_claim(key, cx.advance_phase_command(key, *epoch, Phase::Stopping));
         }
     }
 
-    /// Restarts instances that have died, if they may run without a quorum. Each keeps its claim, and the log needs no
-    /// change: it says that the instance runs, which is true again afterwards.
+    /// Restarts failed instances that may run without a quorum. Each keeps its claim. The log needs no change: it lists
+    /// the instance as running, which is true again after the restart.
     pub fn restart_failed_services(&mut self, cx: &Context, lease: &Lease, ops: &mut ClaimOps, out: &mut Output) {
         if !cx.is_isolated() || cx.is_leaving() {
             return;
@@ -184,7 +187,7 @@ impl Isolation {
                 continue;
             }
             *self.restart_counts.entry(key.clone()).or_default() += 1;
-            self.restarting.insert(key.clone(), claim.epoch);
+            self.restarting_instances.insert(key.clone(), claim.epoch);
             out.log_instance(key, "is restarted in place, without a quorum");
             self.begin_stop(cx, key, claim, ops, out);
         }
@@ -211,7 +214,8 @@ impl Isolation {
         if cx.state.feature_level >= SECTIONS_LEVEL && cx.state.may_be_elsewhere(claim) {
             return false;
         }
-        // An instance that needs this one would have to be stopped first.
+        // Do not restart an instance that another local instance depends on. The dependent one would have to be stopped
+        // first.
         !cx.local_claims().any(|(_, other)| other.after.contains(&key.instance))
     }
 
@@ -221,19 +225,19 @@ impl Isolation {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
-        let mut to_stop = Vec::new();
+        let mut instances_to_stop = Vec::new();
         for (key, claim) in cx.local_claims() {
             if self.may_be_running(key, claim, ops) && (cx.is_leaving() || must_stop(cx, lease, claim)) {
-                to_stop.push(key);
+                instances_to_stop.push(key);
             }
         }
-        if !to_stop.iter().any(|key| self.may_stop_now(key, ops)) {
+        if !instances_to_stop.iter().any(|key| self.may_stop_now(key, ops)) {
             return;
         }
-        let graph = plan::order_without_notices(spec, &self.view_for_stopping(cx, &to_stop, ops));
+        let graph = plan::order_without_notices(spec, &self.state_for_stop_plan(cx, &instances_to_stop, ops));
         for step in graph.ready(cx.node()) {
             if leads_to_stop(&step.kind)
-                && to_stop.contains(&&step.key)
+                && instances_to_stop.contains(&&step.key)
                 && self.may_stop_now(&step.key, ops)
                 && let Some(claim) = cx.own_claim(&step.key)
             {
@@ -242,35 +246,35 @@ impl Isolation {
         }
     }
 
-    /// A private copy of the state, changed so that the plan stops these instances.
-    fn view_for_stopping(&self, cx: &Context, to_stop: &[&ClaimKey], ops: &ClaimOps) -> State {
-        let mut view = State::clone(&cx.state);
+    /// Returns a scratch copy of the state, changed so that the planner stops the instances in `instances_to_stop`.
+    fn state_for_stop_plan(&self, cx: &Context, instances_to_stop: &[&ClaimKey], ops: &ClaimOps) -> State {
+        let mut local_state = State::clone(&cx.state);
         // This node cannot wait for other nodes, so only the order among its own instances counts.
-        view.claims.retain(|key, claim| key.node == *cx.node() && self.may_be_running(key, claim, ops));
-        // In the last state that this node has, it may be suspect, or joining while an attempt to fence it is open. The
-        // plan stops nothing on such a node.
-        if let Some(node) = view.nodes.get_mut(cx.node())
+        local_state.claims.retain(|key, claim| key.node == *cx.node() && self.may_be_running(key, claim, ops));
+        // The last known state may list this node as suspect, or as joining while it is being fenced. The planner stops
+        // nothing on such a node, so mark it as online.
+        if let Some(node) = local_state.nodes.get_mut(cx.node())
             && matches!(node.membership, Membership::Suspect | Membership::Joining)
         {
             node.membership = Membership::Online;
         }
-        view.clear_fence_requests(cx.node());
-        for &key in to_stop {
-            view.assignment.remove(&key.instance);
-            // The plan does not stop two kinds of instances before the log says more: one that was found running, and
-            // one whose migration is not over. Without a quorum the log will say nothing more.
-            if let Some(claim) = view.claims.get_mut(key) {
+        local_state.clear_fence_requests(cx.node());
+        for &key in instances_to_stop {
+            local_state.assignment.remove(&key.instance);
+            // The planner normally waits for further log entries before it stops an instance that a probe found, or one
+            // that is migrating. No entries will come without a quorum, so remove both marks.
+            if let Some(claim) = local_state.claims.get_mut(key) {
                 claim.found_by_probe = false;
                 if claim.phase == Phase::MigratingTo {
                     claim.phase = Phase::Running;
                 }
             }
         }
-        view
+        local_state
     }
 
-    /// Handles the end of a stop without a commit. If the stop was the first half of a restart, and the instance may
-    /// still run without a quorum, it is started again.
+    /// Handles the end of a stop that began without a quorum. If the stop was the first half of a restart, and the
+    /// instance may still run without a quorum, it is started again.
     pub fn on_stop_finished(
         &mut self,
         cx: &Context,
@@ -280,7 +284,7 @@ impl Isolation {
         out: &mut Output,
     ) {
         let UncommittedOp { key, claim, succeeded } = stop;
-        let was_restarting = self.restarting.remove(key) == Some(claim.epoch);
+        let was_restarting = self.restarting_instances.remove(key) == Some(claim.epoch);
         let may_run = cx.is_isolated()
             && !cx.is_leaving()
             && !must_stop(cx, lease, claim)
@@ -298,14 +302,15 @@ impl Isolation {
         }
     }
 
-    /// Handles the end of a start without a commit. If the start failed, the instance is stopped, and stays stopped
-    /// until the quorum is back.
+    /// Handles the end of a start that began without a quorum. If the start failed, the instance is stopped, and stays
+    /// stopped until the quorum is back.
     pub fn on_start_finished(&mut self, cx: &Context, start: &UncommittedOp, ops: &mut ClaimOps, out: &mut Output) {
         self.uncommitted_ops.remove(&start.key);
         if !start.succeeded && cx.is_isolated() {
             self.begin_stop(cx, &start.key, &start.claim, ops, out);
         } else {
-            // If the start failed and the quorum is back, the monitor reports that, and the log decides.
+            // If the start failed and the quorum is back, this monitor reports the failure, and the leader decides what
+            // follows.
             ops.monitor_now(&start.key.instance, cx.now);
         }
     }
@@ -319,14 +324,14 @@ impl Isolation {
         !self.is_stopped_locally(key, claim, ops) && !ops.was_never_started(key, claim)
     }
 
-    /// Whether the stop of an instance may begin now, without a commit.
+    /// Whether the stop of an instance may begin now, although there is no quorum.
     fn may_stop_now(&self, key: &ClaimKey, ops: &ClaimOps) -> bool {
         ops.may_stop_in_isolation(key) && !self.failed_stops.contains_key(key)
     }
 
-    /// Whether this node has just learned that a maintenance is over. That news can only come from a leader with a
-    /// quorum, so the other nodes will be heard in a moment. Services that ran during the maintenance must not be
-    /// stopped in between.
+    /// Whether this node has just learned that a maintenance is over. Only a leader with a quorum can have committed
+    /// that, so heartbeats of the other nodes will arrive in a moment. Until then, this node must not stop its
+    /// services.
     fn has_maintenance_just_ended(&self, cx: &Context, lease: &Lease) -> bool {
         !lease.is_armed() && self.maintenance_ended_at.is_some_and(|at| cx.elapsed(at) <= cx.suspect_after())
     }
@@ -338,7 +343,8 @@ fn has_maintenance_override(state: &State) -> bool {
 
 /// Whether an instance may not run without a quorum.
 fn must_stop(cx: &Context, lease: &Lease, claim: &Claim) -> bool {
-    // When the lease of this node is over, other nodes may run all its services.
+    // With an armed watchdog, everything must stop: once this node's lease has expired, other nodes may start all its
+    // services.
     if lease.is_armed() {
         return true;
     }

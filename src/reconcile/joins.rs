@@ -1,4 +1,5 @@
-//! When this daemon saw each node join. A join shows that the node is alive, even before its first heartbeat arrives.
+//! Tracks when this daemon saw each node's `Join` command, which a daemon proposes when it starts. A `Join` shows that
+//! the node is alive, even before its first heartbeat arrives.
 
 use hafen_model::{LogIndex, NodeId};
 use hafen_state::State;
@@ -14,13 +15,13 @@ pub(crate) struct JoinTracker {
 struct ObservedJoin {
     log_index: LogIndex,
     observed_at: Duration,
-    /// The number of a heartbeat sent after the join. Only a boot that lived after the join can echo it. None: the next
-    /// snapshot of the heartbeats sets it.
+    /// The sequence number of a heartbeat that this node sent after it saw the `Join`. A boot that echoes this number
+    /// was alive after the `Join`. None until the next snapshot of the heartbeats arrives.
     nonce: Option<u64>,
 }
 
 impl JoinTracker {
-    /// Records the joins that are new in this state.
+    /// Records the time for each node whose latest `Join` command is new in this state.
     pub fn record_joins(&mut self, state: &State, now: Duration) {
         // Nodes that a new daemon finds in its first state may have joined long ago.
         let observed_at = if self.last_joins.is_empty() { Duration::ZERO } else { now };
@@ -33,7 +34,8 @@ impl JoinTracker {
         }
     }
 
-    /// Gives every new join the number of the next heartbeat as its nonce.
+    /// Assigns a nonce to each newly seen `Join`. The nonce is `next_seq`, the sequence number of this node's next
+    /// heartbeat.
     pub fn assign_nonces(&mut self, next_seq: u64) {
         for join in self.last_joins.values_mut() {
             join.nonce.get_or_insert(next_seq);
@@ -45,8 +47,8 @@ impl JoinTracker {
         self.last_joins.get(name).map_or(Duration::MAX, |join| now.saturating_sub(join.observed_at))
     }
 
-    /// The heartbeat number that a boot must echo to prove that it was alive after the node's last join. None: not
-    /// known yet.
+    /// The heartbeat sequence number that a boot must echo to prove that it was alive after the node's last `Join`.
+    /// Returns `None` if no number is assigned yet.
     pub fn nonce(&self, name: &NodeId) -> Option<u64> {
         self.last_joins.get(name)?.nonce
     }

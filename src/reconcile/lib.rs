@@ -4,11 +4,11 @@
 //! numbers. The daemon performs the effects and returns their results as events. The simulator runs the same code.
 //!
 //! Invariants:
-//! - nothing is executed before the `Join` of this incarnation is applied;
+//! - nothing is executed before the `Join` command of this incarnation (one run of the daemon on one boot) is applied;
 //! - an operation runs only under a claim of this incarnation whose phase asks for it, and at most one per instance at
 //!   a time;
 //! - after `Release` was proposed, nothing runs under that claim until the outcome of the proposal is known;
-//! - every decision is made from the newest committed state, never from the way in which it came about.
+//! - every decision is made from the newest committed state, never from the history of changes that led to it.
 //!
 //! Deliberately absent: where services run (`plan::assign`), in which order steps happen (`plan::order`), and the rules
 //! for claims (`state`).
@@ -19,7 +19,8 @@
 //! - `lifecycle`: how this daemon joins, leaves and restarts.
 //! - `contacts`, `joins`, `log_progress`: which nodes are heard, have just joined, and keep up with the log.
 //! - `ops`: operations under claims. `probes`: what runs here without a claim. `agent_call`: the request for an agent.
-//! - `file_sets`: rendered files. `sync_checks`: whether a replica may be promoted. `guests`: guests and their disks.
+//! - `file_sets`: rendered configuration files. `sync_checks`: whether a replica may be promoted. `guests`: guests and
+//!   their disks.
 //! - `leader`: what only the leader proposes. `fencing`: fencing attempts, device checks and the watchdog.
 //! - `isolation`: a node without a quorum. `retired`: a node that is no longer a part of the cluster. `local_stops`:
 //!   the order of stops on a node that cannot use the log.
@@ -64,128 +65,89 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The longest time between two snapshots of the heartbeats that a node receives. If the pause is longer, the node
-/// assumes that its own daemon stalled.
+/// The daemon must pass a snapshot of the received heartbeats to the node at least this often. After a much longer gap,
+/// the node assumes that its own daemon was stalled.
 pub const MAX_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The identity of this node, for the life of its daemon.
+/// The identity and properties of this node. They do not change while the daemon runs.
 #[derive(Debug, Clone)]
 pub struct ReconcilerConfig {
     pub node: NodeId,
     pub incarnation: Incarnation,
+    /// What this node reports about itself when it joins the cluster.
     pub facts: JoinInfo,
     /// The number of processors of this machine. It decides how many probes run at once.
     pub cores: usize,
 }
 
-/// The number of a proposal of this node. Its answer names it.
+/// Identifies a proposal of this node. [`Event::ProposalAnswered`] carries the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
-/// The number of an operation of this node. Its result names it.
+/// Identifies one run of an agent on this node. [`Event::OpFinished`] carries the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
-/// Why the watchdog could not be armed or closed. The core only shows this message to people.
+/// Why the watchdog could not be armed or closed. The message is only displayed, never parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WatchdogError(pub String);
 
-/// Something that happened, for [`Node::step`].
+/// An input of [`Node::step`]: something that the daemon has observed, or the result of an [`Effect`].
 #[derive(Debug, Clone)]
 pub enum Event {
-    /// A newer state was applied.
+    /// This node has applied further log entries. This is the resulting state.
     Committed(Arc<State>),
-    /// As `Committed`, with the graph of that state. It saves work if one process runs several nodes.
-    CommittedWith {
-        state: Arc<State>,
-        graph: Arc<Graph>,
-    },
+    /// Like `Committed`, but with the planned steps for that state already computed. This saves work if one process
+    /// simulates several nodes.
+    CommittedWith { state: Arc<State>, graph: Arc<Graph> },
     /// The result of [`Effect::Propose`].
-    ProposalAnswered {
-        id: ProposalId,
-        result: Result<Applied, ProposeError>,
-    },
+    ProposalAnswered { id: ProposalId, result: Result<Applied, ProposeError> },
     /// The result of [`Effect::RunAgent`].
-    OpFinished {
-        op: OpId,
-        outcome: AgentOutcome,
-    },
+    OpFinished { op: OpId, outcome: AgentOutcome },
     /// The result of [`Effect::Fence`].
-    FenceFinished {
-        attempt: AttemptId,
-        outcome: FenceOutcome,
-    },
+    FenceFinished { attempt: AttemptId, outcome: FenceOutcome },
     /// The result of [`Effect::SwitchOn`].
-    SwitchedOn {
-        attempt: AttemptId,
-        error: Option<String>,
-    },
+    SwitchedOn { attempt: AttemptId, error: Option<String> },
     /// The result of [`Effect::CheckDevice`].
-    DeviceChecked {
-        device: DeviceId,
-        reading: PowerReading,
-    },
-    /// An operator wants the fencing devices of this node, or of all nodes, checked now.
-    CheckDevicesNow {
-        node: Option<NodeId>,
-    },
+    DeviceChecked { device: DeviceId, reading: PowerReading },
+    /// An operator wants fencing devices checked now: those that can switch `node`, or all devices if `node` is `None`.
+    CheckDevicesNow { node: Option<NodeId> },
     /// A process of this instance has ended. Its monitor must run at once.
-    ProcessDied {
-        instance: InstanceId,
-    },
+    ProcessDied { instance: InstanceId },
+    /// A new snapshot of which nodes' heartbeats arrive.
     Contacts(ContactSnapshot),
     /// What the heartbeats say about the progress of each node in the log, and about its clock.
     LogProgress(ProgressSnapshot),
     /// The leader acknowledged the heartbeat that this node sent at this time.
-    LeaseRenewed {
-        sent_at: Duration,
-    },
-    /// A majority has confirmed that this node leads in this term, in a round that began at `started_at`. `heartbeats`:
-    /// the newest heartbeat of each node that had arrived before the round began.
-    LeadershipConfirmed {
-        term: u64,
-        started_at: Duration,
-        heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
-    },
+    LeaseRenewed { sent_at: Duration },
+    /// A majority of the voters has confirmed that this node is the leader in `term`. The leader asked them at
+    /// `started_at`. `heartbeats` has the newest heartbeat that had arrived from each node by then.
+    LeadershipConfirmed { term: u64, started_at: Duration, heartbeats: BTreeMap<NodeId, (Incarnation, u64)> },
     /// The result of [`Effect::ArmWatchdog`], or the error of [`Effect::DisarmWatchdog`].
     WatchdogArmed(Result<WatchdogInfo, WatchdogError>),
+    /// The leader, the Raft term or the list of voters has changed.
     Leadership(Leadership),
     /// The result of [`Effect::SendCommitStatus`]. `retry_after`: the forge asks for a pause of this length.
-    CommitStatusSent {
-        number: u64,
-        status: CommitStatus,
-        delivery: StatusDelivery,
-        retry_after: Option<Duration>,
-    },
+    CommitStatusSent { number: u64, status: CommitStatus, delivery: StatusDelivery, retry_after: Option<Duration> },
     /// This node is no longer a part of the cluster.
     Retired(RetirementReason),
-    /// Another node reports that its own disk went back in time.
-    DiskReverted {
-        node: NodeId,
-        boot: BootId,
-        reason: String,
-    },
-    /// The sets of files that earlier daemons have left on this node.
+    /// Another node reports that its disk was restored to an older state, such as a backup or snapshot.
+    DiskReverted { node: NodeId, boot: BootId, reason: String },
+    /// The file sets that earlier runs of the daemon have installed on this node.
     FileSetsFound(Vec<FileSetId>),
     /// The result of [`Effect::RunFileJob`].
     FileJobFinished(FileJobResult),
-    /// The result of [`Effect::CheckSync`]. None: the command could not be run.
-    SyncChecked {
-        resource: ResourceId,
-        in_sync: Option<bool>,
-    },
+    /// The result of [`Effect::CheckSync`]. `in_sync` is `None` if the `promoteIf` command could not be run.
+    SyncChecked { resource: ResourceId, in_sync: Option<bool> },
     /// The result of [`Effect::ReconcileGuest`]: the pause until the next run, if one is needed.
-    GuestReconciled {
-        guest: ResourceId,
-        requeue_after: Option<Duration>,
-    },
-    /// `hafen recover` has begun this generation, and its statement is not committed yet.
-    Recovering {
-        generation: u64,
-    },
+    GuestReconciled { guest: ResourceId, requeue_after: Option<Duration> },
+    /// `hafen recover` has restarted the cluster from this node's log, and the entry that records this is not committed
+    /// yet. `generation` is the cluster's new generation number, which each recovery raises.
+    Recovering { generation: u64 },
     /// Time has passed.
     Tick,
-    /// This daemon must restart. Its resources keep running, the cluster is informed, then [`Effect::Exit`] follows.
+    /// This daemon must restart, while its services keep running. The node announces that in the log, then emits
+    /// [`Effect::Exit`].
     Restart,
     /// The host shuts down, or an operator wants this node to leave. The node is drained, then [`Effect::Exit`]
     /// follows.
@@ -195,7 +157,8 @@ pub enum Event {
 /// Something that the daemon must do.
 #[derive(Debug, Clone)]
 pub enum Effect {
-    /// Propose these commands as one entry. With a term: only as the leader of that term.
+    /// Propose these commands as one log entry. If `term` is set, the entry is valid only if this node is the leader in
+    /// that Raft term.
     Propose {
         id: ProposalId,
         commands: Vec<Command>,
@@ -206,7 +169,7 @@ pub enum Effect {
         request: AgentRequest,
     },
     RunFileJob(Job),
-    /// Bring a guest and its disks in line with the state.
+    /// Change a guest and its disks on this node until they match the committed state.
     ReconcileGuest {
         guest: ResourceId,
     },
@@ -224,7 +187,7 @@ pub enum Effect {
     UnwatchProcesses {
         instance: InstanceId,
     },
-    /// Switch off all these devices, then read each of them again.
+    /// Fence the node `target`: switch it off with all these devices, then read the power state from each device.
     Fence {
         attempt: AttemptId,
         target: NodeId,
@@ -237,13 +200,14 @@ pub enum Effect {
         devices: Vec<(DeviceId, FencingDevice)>,
         timeout: Duration,
     },
-    /// Ask a fencing device whether it could be used. This switches nothing.
+    /// Ask a fencing device for the power state of the node `target`, to test the device. This switches nothing.
     CheckDevice {
         name: DeviceId,
         device: FencingDevice,
         target: NodeId,
     },
-    /// Acknowledge these heartbeats of these nodes. This replaces all earlier acknowledgements.
+    /// Acknowledge one heartbeat of each listed node, which renews that node's watchdog lease. This replaces all
+    /// earlier acknowledgements.
     AcknowledgeHeartbeats {
         acks: BTreeMap<NodeId, (Incarnation, u64)>,
     },
@@ -259,7 +223,8 @@ pub enum Effect {
     },
     /// Close the watchdog in such a way that it does not fire.
     DisarmWatchdog,
-    /// Send the status of a commit to a forge. `number`: the number of this status in the outbox.
+    /// Send the status of a commit to a forge. `number` identifies the status in the outbox, which is the state's queue
+    /// of statuses to send.
     SendCommitStatus {
         number: u64,
         status: CommitStatus,
@@ -270,8 +235,8 @@ pub enum Effect {
         key: Option<ClaimKey>,
         text: String,
     },
-    /// End the daemon: this node has left, has stopped waiting to leave, or restarts. `clean`: nothing that belongs to
-    /// the cluster runs here any more.
+    /// End the daemon, because this node has left the cluster, has given up leaving, or restarts. `clean` is true if no
+    /// service of the cluster runs here any more.
     Exit {
         clean: bool,
     },

@@ -4,23 +4,23 @@ use crate::Effect;
 use crate::context::Context;
 use crate::ops::ClaimOps;
 use crate::output::Output;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use hafen_model::BootId;
 use hafen_plan::StepKind;
 use hafen_state::{Command, OverrideKind, OverrideScope, Refusal};
 use std::time::Duration;
 
-/// How long a refused join is normal: after a fast reboot, the old boot still counts for a moment. If it lasts longer,
-/// an operator must act.
+/// How long the log may refuse this daemon's `Join` command before that is shown as a problem. A short refusal is
+/// normal after a fast reboot, until the cluster knows that the previous boot has ended.
 const REFUSED_JOIN_GRACE: Duration = Duration::from_secs(10);
 /// A node that is leaving without a quorum exits after this time, although its claims cannot be released.
 const ISOLATED_LEAVE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A node that is leaving with a quorum exits when it has done nothing for this time. The claims that are left are
-/// stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
+/// A node that is leaving with a quorum exits anyway when it has run no operation for this long. Its remaining claims
+/// are stuck then, for example because a stop failed. A host that shuts down cannot wait for an operator.
 const STUCK_LEAVE_TIMEOUT: Duration = Duration::from_secs(300);
-/// How long a leader that is leaving may stay after it has released all claims, until its services run elsewhere. An
-/// election in the middle of a move would prolong that move.
+/// How long a leader that is shutting down may stay after it has released all its claims. It waits until its services
+/// run elsewhere, because an election would delay their start.
 const MAX_LEADER_LINGER: Duration = Duration::from_secs(5);
 /// How long a daemon that restarts waits until the cluster knows about the restart.
 const RESTART_ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -30,15 +30,16 @@ const RESTART_DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Lifecycle {
     refused_join: Option<RefusedJoin>,
-    /// When an operation under a claim was last under way. Only updated while the node is leaving.
+    /// When an operation under a claim was last under way. Only updated while the node is leaving the cluster.
     last_busy_at: Duration,
-    /// Since when a leaving node has had no claims.
+    /// When this node, while leaving the cluster, had released its last claim.
     drained_since: Option<Duration>,
-    restart: Option<Restart>,
+    restart: Option<PendingRestart>,
     has_exited: bool,
 }
 
-/// The log refuses the `Join` of this daemon, because another boot of the node still counts.
+/// The log refuses the `Join` of this daemon, because the cluster has no evidence yet that another boot of this node
+/// has ended.
 #[derive(Debug, Clone)]
 struct RefusedJoin {
     since: Duration,
@@ -46,9 +47,9 @@ struct RefusedJoin {
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Restart {
+struct PendingRestart {
     requested_at: Duration,
-    /// Whether the log has answered the announcement of the restart.
+    /// Whether the log has accepted or refused the `Restarting` command, which announces the restart.
     is_announced: bool,
 }
 
@@ -61,7 +62,8 @@ impl Lifecycle {
         self.restart.is_some()
     }
 
-    /// Proposes the `Join` of this incarnation. A node that is asked to leave before it has joined exits at once.
+    /// Proposes the `Join` command for this run of the daemon. A node that is asked to leave before it has joined exits
+    /// at once.
     pub fn join(&mut self, cx: &Context, out: &mut Output) {
         if cx.is_leaving() {
             if cx.local_claims().next().is_none() {
@@ -82,7 +84,7 @@ impl Lifecycle {
     pub fn on_join_answered(&mut self, answer: &Result<(), Refusal>, now: Duration) {
         match answer {
             Err(Refusal::OldBootCounts { boot, .. }) => {
-                let since = self.refused_join.as_ref().map_or(now, |refused| refused.since);
+                let since = self.refused_join.as_ref().map_or(now, |refused_join| refused_join.since);
                 self.refused_join = Some(RefusedJoin { since, other_boot: boot.clone() });
             }
             Err(_) => {}
@@ -90,27 +92,29 @@ impl Lifecycle {
         }
     }
 
-    /// The problem of a daemon whose join has been refused for longer than is normal.
-    pub fn join_problem(&self, cx: &Context) -> Option<Problem> {
-        let refused = self.refused_join.as_ref()?;
-        if cx.elapsed(refused.since) < REFUSED_JOIN_GRACE {
+    /// Returns a problem if the log has refused this daemon's `Join` for longer than [`REFUSED_JOIN_GRACE`].
+    pub fn join_problem(&self, cx: &Context) -> Option<LocalProblem> {
+        let refused_join = self.refused_join.as_ref()?;
+        if cx.elapsed(refused_join.since) < REFUSED_JOIN_GRACE {
             return None;
         }
-        Some(Problem::JoinRefused { node: cx.node().clone(), other_boot: refused.other_boot.clone() })
+        Some(LocalProblem::JoinRefused { node: cx.node().clone(), other_boot: refused_join.other_boot.clone() })
     }
 
     /// Drains this node and proposes `Leave`, if it was asked to leave. Exits without `Leave` if that takes too long.
     pub fn leave_if_requested(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
         let scope = OverrideScope::Node(cx.node().clone());
-        let shutdown = cx.state.overrides_of(&scope).find(|(_, entry)| matches!(entry.kind, OverrideKind::Shutdown));
+        let shutdown_override =
+            cx.state.overrides_of(&scope).find(|(_, entry)| matches!(entry.kind, OverrideKind::Shutdown));
         let Some(leaving_since) = cx.leaving_since else {
-            // An earlier daemon of this node proposed this override, and it was committed after this daemon had joined.
-            if let Some((id, _)) = shutdown {
+            // This node is not leaving, so clear any `Shutdown` override. The previous daemon process may have proposed
+            // one that was committed only after this daemon had joined.
+            if let Some((id, _)) = shutdown_override {
                 out.propose_once(ProposalTag::Shutdown, Command::ClearOverride { id, by: cx.node().to_string() });
             }
             return;
         };
-        if shutdown.is_none() {
+        if shutdown_override.is_none() {
             let command = Command::SetOverride {
                 scope: scope.clone(),
                 kind: OverrideKind::Shutdown,
@@ -148,7 +152,7 @@ impl Lifecycle {
     }
 
     pub fn request_restart(&mut self, now: Duration) {
-        self.restart.get_or_insert(Restart { requested_at: now, is_announced: false });
+        self.restart.get_or_insert(PendingRestart { requested_at: now, is_announced: false });
     }
 
     pub fn on_restart_answered(&mut self) {
@@ -160,11 +164,11 @@ impl Lifecycle {
     /// Announces a requested restart, then exits when the running operations have ended.
     pub fn exit_for_restart(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
         let Some(restart) = self.restart else { return };
-        let waited = cx.elapsed(restart.requested_at);
-        if !restart.is_announced && waited <= RESTART_ANNOUNCE_TIMEOUT && cx.has_joined() {
+        let time_since_request = cx.elapsed(restart.requested_at);
+        if !restart.is_announced && time_since_request <= RESTART_ANNOUNCE_TIMEOUT && cx.has_joined() {
             let command = Command::Restarting { node: cx.node().clone(), incarnation: cx.incarnation().clone() };
             out.propose_once(ProposalTag::Restart, command);
-        } else if ops.is_idle() || waited > RESTART_DRAIN_TIMEOUT {
+        } else if ops.is_idle() || time_since_request > RESTART_DRAIN_TIMEOUT {
             self.exit_unclean(out);
         }
     }

@@ -1,7 +1,8 @@
-//! One step of a node: it passes the events to its parts, then lets each part make its decisions again.
+//! [`Node`] and its step function, which passes events to the node's components and then lets each of them decide what
+//! to do.
 //!
-//! Each part has private state. It reads the [`Context`] and writes to the [`Output`]. If it needs another part, that
-//! part is an argument of the call.
+//! Each component has private state. It reads the [`Context`] and writes to the [`Output`]. If it needs another
+//! component, it gets that one as an argument.
 
 use crate::context::Context;
 use crate::fencing::device_checks::DeviceChecks;
@@ -13,14 +14,14 @@ use crate::fencing::rebooted;
 use crate::file_sets::FileSetScheduler;
 use crate::guests::GuestScheduler;
 use crate::isolation::{self, Isolation, QuorumChange};
-use crate::leader::Leader;
+use crate::leader::LeaderDuties;
 use crate::lifecycle::Lifecycle;
 use crate::log_progress::LogProgressTracker;
-use crate::ops::{ClaimOps, FollowUp, StepConditions};
+use crate::ops::{ClaimOps, FollowUp, StepGuards};
 use crate::output::Output;
 use crate::probes::ProbeTracker;
 use crate::probes::reprobes::Reprobes;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
@@ -41,14 +42,14 @@ use std::time::Duration;
 /// The shortest time until the next wake-up. Without it, a node would spin if something is due that it cannot do yet.
 const MIN_SLEEP: Duration = Duration::from_millis(10);
 
-/// The state of one node's core. The documentation of the crate says how it works.
+/// The decision logic of one node, as a state machine without IO. The crate documentation says how it works.
 #[derive(Clone)]
 pub struct Node {
     cx: Context,
     out: Output,
     lifecycle: Lifecycle,
     log_progress: LogProgressTracker,
-    leader: Leader,
+    leader: LeaderDuties,
 
     // The services on this node.
     ops: ClaimOps,
@@ -63,7 +64,7 @@ pub struct Node {
     device_checks: DeviceChecks,
     silent_nodes: SilentNodes,
 
-    // What this node does when the cluster can no longer count on it.
+    // How this node stops its services when it loses the quorum, is fenced, or is retired.
     lease: Lease,
     isolation: Isolation,
     fenced_boot: FencedBoot,
@@ -77,7 +78,7 @@ impl Node {
             out: Output::default(),
             lifecycle: Lifecycle::default(),
             log_progress: LogProgressTracker::default(),
-            leader: Leader::default(),
+            leader: LeaderDuties::default(),
             ops: ClaimOps::default(),
             probes: ProbeTracker::default(),
             reprobes: Reprobes::default(),
@@ -94,8 +95,8 @@ impl Node {
         }
     }
 
-    /// Handles an event and returns what the daemon must do. `now` is monotonic time. `wall_ms` is the wall clock, for
-    /// people and for `Tick`.
+    /// Handles an event and returns what the daemon must do. `now` is monotonic time. `wall_ms` is the wall clock, used
+    /// for messages and to advance the cluster's agreed time.
     pub fn step(&mut self, now: Duration, wall_ms: u64, event: Event) -> Vec<Effect> {
         self.step_all(now, wall_ms, [event])
     }
@@ -123,7 +124,7 @@ impl Node {
         if cx.leadership.is_self && !self.lifecycle.is_restarting() {
             due_times.push(self.leader.next_status_due(cx));
         }
-        // Work that `decide` skips would stay due, and would wake the daemon again and again for nothing.
+        // In other states `decide` skips this work. Its timers would stay overdue and wake the daemon again and again.
         if !self.lifecycle.is_restarting() && cx.has_joined() && !cx.is_boot_fenced() && !self.retirement.is_retired() {
             due_times.extend([
                 self.ops.next_due(&self.isolation, &self.out.proposals),
@@ -134,11 +135,11 @@ impl Node {
                 self.guests.next_due(),
             ]);
         }
-        let earliest = due_times.into_iter().flatten().min()?;
-        Some(earliest.max(cx.now + MIN_SLEEP))
+        let earliest_due_at = due_times.into_iter().flatten().min()?;
+        Some(earliest_due_at.max(cx.now + MIN_SLEEP))
     }
 
-    /// Makes all decisions of this node, in this order, from the newest state.
+    /// Lets each component decide what to do, based on the newest committed state. The order of the calls matters.
     fn decide(&mut self) {
         if self.retirement.is_retired() {
             self.retirement.stop_services(&self.cx, &mut self.ops, &mut self.out);
@@ -148,8 +149,8 @@ impl Node {
         self.track_log_progress();
         self.leader.track_leases(&self.cx);
         self.update_quorum();
-        let services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
-        self.lease.reconcile_watchdog(&self.cx, &services, &mut self.out);
+        let local_services = LocalServices { ops: &self.ops, isolation: &self.isolation, probes: &self.probes };
+        self.lease.reconcile_watchdog(&self.cx, &local_services, &mut self.out);
 
         if self.cx.is_boot_fenced() {
             self.fenced_boot.stop_services(&self.cx, &self.ops, &mut self.out);
@@ -178,11 +179,12 @@ impl Node {
         self.out.flush_proposals(self.cx.leadership.term);
     }
 
-    /// This comes before all other decisions, because a node that does not keep up must act as if it were alone.
+    /// Updates which nodes keep up with the log. This runs before all other decisions, because a node that has fallen
+    /// too far behind must act as if it had no quorum.
     fn track_log_progress(&mut self) {
         self.log_progress.update(&self.cx, &mut self.out);
         if self.log_progress.is_lost() {
-            // The nodes that are heard decide without this node, so it must not count them for a quorum.
+            // The other nodes decide without this node. So it forgets their heartbeats, and thereby loses its quorum.
             self.cx.contacts.peers.clear();
         }
     }
@@ -223,9 +225,9 @@ impl Node {
     }
 
     fn run_ready_steps(&mut self) {
-        let conditions =
-            StepConditions { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
-        self.ops.run_ready_steps(&self.cx, &conditions, &mut self.out);
+        let guards =
+            StepGuards { isolation: &self.isolation, file_sets: &self.file_sets, log_progress: &self.log_progress };
+        self.ops.run_ready_steps(&self.cx, &guards, &mut self.out);
     }
 
     fn handle_event(&mut self, event: Event) {
@@ -271,7 +273,7 @@ impl Node {
             }
             Event::Retired(reason) => self.retirement.begin(reason),
             Event::DiskReverted { node, boot, reason } => self.leader.on_disk_reverted(node, boot, reason),
-            Event::FileSetsFound(sets) => self.file_sets.add_sets(&sets),
+            Event::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
             Event::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
             Event::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
             Event::GuestReconciled { guest, requeue_after } => self.guests.on_reconciled(&guest, requeue_after, now),
@@ -298,8 +300,9 @@ impl Node {
         }
     }
 
-    /// The snapshot may be a little older than the applied state, but that is short compared with the time that a
-    /// machine takes to boot. So its next heartbeat counts as sent after every join and every fencing in that state.
+    /// Stores a new snapshot of the heartbeats. The next heartbeat that this node sends serves as a nonce: a boot that
+    /// echoes it was alive after all joins and fencings in the applied state. The snapshot may be slightly older than
+    /// that state, but the difference is far shorter than a reboot.
     fn on_contacts(&mut self, contacts: ContactSnapshot) {
         let next_seq = contacts.last_sent_seq + 1;
         self.leader.assign_nonces(&self.cx.state, next_seq);
@@ -307,7 +310,7 @@ impl Node {
         self.cx.contacts = contacts;
     }
 
-    /// Passes the result of an agent to the part that ran it.
+    /// Passes the result of an agent to the component that started the agent.
     fn on_op_finished(&mut self, op: OpId, outcome: AgentOutcome) {
         let now = self.cx.now;
         if self.probes.on_op_finished(op, &outcome, now)
@@ -334,8 +337,8 @@ impl Node {
     fn on_proposal_answered(&mut self, id: ProposalId, result: Result<Applied, ProposeError>) {
         self.log_progress.on_proposal_answered(&result, self.cx.now);
         match result {
-            // The state decides what has happened, not the answer. So the proposal counts as under way until this node
-            // has applied its entry. Otherwise an operation whose end was just committed would be started again.
+            // The proposal is committed, but this node has not applied its entry yet, so it still counts as pending.
+            // Otherwise the outdated state would make this node repeat the operation that it has just reported.
             Ok(applied) if applied.index > self.cx.state.index => self.out.proposals.defer_answer(id, applied),
             Ok(applied) => self.on_proposal_applied(id, applied),
             Err(error) => self.on_proposal_failed(id, &error),
@@ -348,7 +351,8 @@ impl Node {
             self.on_command_answered(tag, &answer);
             match answer {
                 Ok(()) => self.out.proposals.record_accepted(tag),
-                // A refusal is an answer too. The next step decides from the newer state.
+                // The command is not repeated as it is. The next step decides from the newer state whether it is still
+                // needed.
                 Err(refusal) => {
                     self.out.emit(Effect::Log { key: tag.claim_key().cloned(), text: format!("refused: {refusal}") });
                     self.out.proposals.record_refused(tag, refusal);
@@ -357,7 +361,7 @@ impl Node {
         }
     }
 
-    /// Passes the answer to a command to the part that proposed it.
+    /// Informs the component that proposed a command whether the log accepted or refused it.
     fn on_command_answered(&mut self, tag: &ProposalTag, answer: &Result<(), Refusal>) {
         match tag {
             ProposalTag::Op(key) => self.ops.on_report_answered(key),
@@ -378,7 +382,8 @@ impl Node {
         }
     }
 
-    /// The proposal failed, or its outcome is unknown. Every command can safely be proposed twice.
+    /// Handles a proposal that failed or whose outcome is unknown. Its commands may be proposed again, because it is
+    /// safe to apply any command twice.
     fn on_proposal_failed(&mut self, id: ProposalId, error: &ProposeError) {
         let Some(tags) = self.out.proposals.finish(id) else { return };
         self.out.proposals.record_failed(&tags);
@@ -404,13 +409,13 @@ impl Node {
     }
 }
 
-/// What the daemon reads between steps, for `status` and for its heartbeats.
+/// Accessors that the daemon calls between steps, for `hafen status` and for its heartbeats.
 impl Node {
     pub fn name(&self) -> &NodeId {
         self.cx.node()
     }
 
-    /// The graph of the steps that are left to do.
+    /// The planned steps that are left to do, with their dependencies.
     pub fn graph(&self) -> &Graph {
         &self.cx.graph
     }
@@ -440,22 +445,23 @@ impl Node {
         self.log_progress.stale_since(&self.cx)
     }
 
-    /// What this node reports about itself in its heartbeats. None until all members can read it.
+    /// This node's progress in the log, for its heartbeats. None until the feature level says that all nodes can decode
+    /// it.
     pub fn own_log_progress(&self) -> Option<LocalLogProgress> {
         self.log_progress.own_progress(&self.cx)
     }
 
-    /// The nodes that are heard but do not keep up with the log.
+    /// The nodes whose heartbeats arrive but that do not keep up with the log.
     pub fn laggards(&self) -> Vec<Lag> {
         self.log_progress.lagging_nodes(&self.cx)
     }
 
-    /// Messages about clocks that are far from the others.
+    /// One message for each node whose wall clock is far from those of the other nodes.
     pub fn clock_skew_messages(&self) -> Vec<String> {
         self.log_progress.clock_skews(&self.cx).iter().map(ToString::to_string).collect()
     }
 
-    /// What this node knows of its own instances while the log does not.
+    /// The phases of local instances that the log does not know yet, such as a stop that ran without a quorum.
     pub fn uncommitted(&self) -> BTreeMap<ClaimKey, UncommittedPhase> {
         self.isolation.uncommitted_phases(&self.cx, &self.ops)
     }
@@ -465,12 +471,13 @@ impl Node {
         self.device_checks.last_results()
     }
 
-    /// The last answers of the fencing devices.
+    /// The latest answer of each fencing device about each node that it can switch.
     pub fn device_answers(&self) -> DeviceAnswers {
         self.device_checks.last_answers()
     }
 
-    /// The number of device checks that have ended. If it has changed, [`Node::checked`] has too.
+    /// The number of finished checks of fencing devices. [`Node::device_check_results`] changes only when this number
+    /// does.
     pub fn finished_device_checks(&self) -> u64 {
         self.device_checks.finished_count()
     }
@@ -480,7 +487,7 @@ impl Node {
         self.problems().iter().map(ToString::to_string).collect()
     }
 
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    pub(crate) fn problems(&self) -> Vec<LocalProblem> {
         let cx = &self.cx;
         let mut problems = Vec::new();
         problems.extend(self.fenced_boot.problem(cx));
@@ -489,7 +496,7 @@ impl Node {
         problems.extend(self.ops.problems(cx));
         for step in cx.graph.ready(cx.node()) {
             if let Some(refusal) = self.out.proposals.persistent_refusal(&step.key) {
-                problems.push(Problem::StepRefused { key: step.key.clone(), refusal: refusal.clone() });
+                problems.push(LocalProblem::StepRefused { key: step.key.clone(), refusal: refusal.clone() });
             }
         }
         problems.extend(self.lifecycle.join_problem(cx));

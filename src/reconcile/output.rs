@@ -1,11 +1,11 @@
-//! Where the parts of a node put their effects and commands during one step.
+//! Collects the effects and log commands that the modules of this crate produce during one call of `Node::step`.
 
 use crate::proposals::{ProposalTag, Proposals};
 use crate::{Effect, OpId};
 use hafen_model::AgentRequest;
 use hafen_state::{ClaimKey, Command};
 
-/// The effects of this step, in order, and the commands for the log.
+/// The effects for the daemon, in order, and the commands to propose to the log.
 #[derive(Clone, Default)]
 pub(crate) struct Output {
     effects: Vec<Effect>,
@@ -28,7 +28,7 @@ impl Output {
         self.emit(Effect::Log { key: Some(key.clone()), text: text.into() });
     }
 
-    /// Runs an agent and returns the number of the operation.
+    /// Asks the daemon to run an agent. Returns the id with which the result will come back.
     pub fn run_agent(&mut self, request: AgentRequest) -> OpId {
         self.started_op_count += 1;
         let op = OpId(self.started_op_count);
@@ -36,7 +36,8 @@ impl Output {
         op
     }
 
-    /// Proposes a command, unless another one with this tag is under way or must wait. Returns whether it was proposed.
+    /// Proposes a command, unless a command with the same tag is pending or the tag is in backoff. Returns whether it
+    /// was proposed.
     pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
         self.proposals.propose_once(tag, command)
     }
@@ -46,7 +47,8 @@ impl Output {
         self.propose_once(ProposalTag::Op(key.clone()), command)
     }
 
-    /// Turns the queued commands into effects. `term` is the term for the commands of the leader.
+    /// Turns the queued commands into [`Effect::Propose`]. Commands that only the leader may propose are valid only in
+    /// the Raft term `term`.
     pub fn flush_proposals(&mut self, term: u64) {
         let effects = self.proposals.flush(term);
         self.effects.extend(effects);

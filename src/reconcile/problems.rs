@@ -4,27 +4,30 @@ use hafen_model::{ActionKind, BootId, NodeId, ResourceId};
 use hafen_state::{ClaimKey, Refusal};
 use std::fmt;
 
+/// A problem that only this node knows about. `hafen status` shows it.
 #[derive(Debug, Clone)]
-pub(crate) enum Problem {
-    /// This boot was proven off. `leftovers` are the resources that may still run on it.
+pub(crate) enum LocalProblem {
+    /// The cluster has fenced this node's current boot, but the boot is alive. `leftovers` are the resources that may
+    /// still run here.
     BootFenced { node: NodeId, leftovers: Vec<ResourceId> },
     /// The watchdog could not be armed. `disarm_error` says why it could not be closed either.
     WatchdogNotArmed { node: NodeId, reason: String, disarm_error: Option<String> },
     /// The watchdog still runs although it should be closed.
     WatchdogNotDisarmed { node: NodeId, error: String },
-    /// Most voters are heard, but none of them leads. So the network is the cause, not a lost machine.
+    /// Heartbeats arrive from a majority of the voters, but there is no leader. So a closed TCP port is the likely
+    /// cause, not a lost machine.
     NoLeader { port: u16 },
     /// The agent of an instance cannot be run.
     AgentNotRun { key: ClaimKey, action: ActionKind, error: String },
-    /// The log keeps refusing a step of this node, for a reason that the plan does not know.
+    /// The log keeps refusing the command for a planned step of this node. The planner does not know the cause.
     StepRefused { key: ClaimKey, refusal: Refusal },
     /// This daemon may not join, because another boot of the node is alive.
     JoinRefused { node: NodeId, other_boot: BootId },
-    /// Two boots of a peer are heard at the same time.
+    /// Heartbeats arrive from two boots of one peer at the same time, so two machines use the peer's identity.
     DuplicateIdentity { node: NodeId, boot: BootId, other_boot: BootId },
 }
 
-impl fmt::Display for Problem {
+impl fmt::Display for LocalProblem {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::BootFenced { node, leftovers } => {

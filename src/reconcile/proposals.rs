@@ -1,7 +1,7 @@
 //! The commands that this node proposes to the log: which are queued, which are under way, and which must wait.
 //!
-//! Every command has a [`ProposalTag`]. Only one command with the same tag is under way at a time, so the parts of a
-//! node may ask for the same command in every step.
+//! Every command has a [`ProposalTag`]. Only one command with the same tag is under way at a time, so a module may
+//! request the same command again and again without creating duplicates.
 
 use crate::{Effect, ProposalId};
 use hafen_model::planted::{Planted, planted};
@@ -11,20 +11,21 @@ use hafen_state::{ClaimKey, Command, Refusal};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The most commands in one entry. This is enough for the probes of a hundred resources, and well below the size limit
-/// of an entry.
+/// The maximum number of commands in one log entry. This is enough for the probe reports of a hundred resources, and
+/// well below the size limit of an entry.
 const MAX_COMMANDS_PER_ENTRY: usize = 128;
 /// The pause before a failed proposal is made again.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The pause before a refused command is proposed again, if it is still wanted. Other commands do not wait for it.
 const MIN_REFUSAL_BACKOFF: Duration = Duration::from_millis(50);
-/// That pause doubles with each refusal, up to this limit, because each try costs an entry of the log.
+/// The longest pause before a refused command is proposed again. The pause doubles with each refusal, because each try
+/// costs a log entry.
 const MAX_REFUSAL_BACKOFF: Duration = Duration::from_secs(5);
-/// The most entries under way at once. Commands that come up in the meantime go together into the next entry, because
-/// one fsync costs the same for all of them.
-const MAX_IN_FLIGHT: usize = 4;
+/// The maximum number of proposed log entries that wait for their commit. Further commands are batched into the next
+/// entry, so that they share one fsync.
+const MAX_ENTRIES_IN_FLIGHT: usize = 4;
 
-/// The purpose of a proposed command.
+/// What a proposed command is about. Only one command with the same tag is pending at a time.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ProposalTag {
     Join,
@@ -70,12 +71,13 @@ impl ProposalTag {
 
 #[derive(Clone, Default)]
 pub(crate) struct Proposals {
-    /// The time of the current step.
+    /// The monotonic time of the current call of `Node::step`.
     now: Duration,
-    queued: Vec<(Command, ProposalTag)>,
+    queued_commands: Vec<(Command, ProposalTag)>,
     in_flight: BTreeMap<ProposalId, Vec<ProposalTag>>,
     proposal_count: u64,
-    /// Answers about entries that this node has not applied yet. They count as soon as it has.
+    /// The results of committed proposals whose log entries this node has not applied yet. Each result is handled once
+    /// its entry is applied.
     deferred_answers: BTreeMap<ProposalId, Applied>,
     /// When commands may be proposed again after a proposal has failed.
     retry_at: Option<Duration>,
@@ -83,9 +85,10 @@ pub(crate) struct Proposals {
     leader_retry_at: Option<Duration>,
     /// When each refused command may be proposed again.
     backoff_until: BTreeMap<ProposalTag, Duration>,
-    /// The last pause of each refused command. Deleted when the command is accepted.
+    /// The latest backoff for each tag whose command was refused. It is removed when a command with that tag is
+    /// accepted.
     refusal_backoffs: BTreeMap<ProposalTag, Duration>,
-    /// The last refusal of a command about each claim. Deleted when one is accepted.
+    /// For each claim: why the log last refused a command about it. Removed when a command about the claim is accepted.
     last_refusals: BTreeMap<ClaimKey, Refusal>,
 }
 
@@ -94,32 +97,33 @@ impl Proposals {
         self.now = now;
     }
 
-    /// Ends the pauses that are over.
+    /// Removes the retry delays and backoffs that have expired.
     pub fn expire_delays(&mut self) {
         self.retry_at.take_if(|at| *at <= self.now);
         self.leader_retry_at.take_if(|at| *at <= self.now);
         self.backoff_until.retain(|_, until| *until > self.now);
     }
 
-    /// When the next pause ends.
+    /// When the next retry delay or backoff expires.
     pub fn next_due(&self) -> Option<Duration> {
         let first_backoff_end = self.backoff_until.values().min().copied();
         [self.retry_at, self.leader_retry_at, first_backoff_end].into_iter().flatten().min()
     }
 
-    /// Queues a command, unless another one with this tag is under way or must wait. Returns whether it was queued.
+    /// Queues a command, unless a command with the same tag is pending or the tag is in backoff. Returns whether it was
+    /// queued.
     pub fn propose_once(&mut self, tag: ProposalTag, command: Command) -> bool {
         if self.is_backing_off(&tag) || self.is_pending(&tag) {
             return false;
         }
-        self.queued.push((command, tag));
+        self.queued_commands.push((command, tag));
         true
     }
 
     /// Queues a command of the leader. Several of them may go into one entry, so the caller checks
     /// [`Self::may_propose_as_leader`] only once for all of them.
     pub fn propose_as_leader(&mut self, command: Command) {
-        self.queued.push((command, ProposalTag::Leader));
+        self.queued_commands.push((command, ProposalTag::Leader));
     }
 
     pub fn may_propose_as_leader(&self) -> bool {
@@ -141,7 +145,7 @@ impl Proposals {
         self.in_flight.values().flatten().any(|tag| matches!(tag, ProposalTag::Probe(_)))
     }
 
-    /// The last refusal of a command about this claim, if the log has refused so often that the pause is at its limit.
+    /// Why the log keeps refusing commands about this claim. None until the backoff has reached its maximum.
     pub fn persistent_refusal(&self, key: &ClaimKey) -> Option<&Refusal> {
         let backoff = self.refusal_backoffs.get(&ProposalTag::Op(key.clone()))?;
         if *backoff < MAX_REFUSAL_BACKOFF {
@@ -150,14 +154,15 @@ impl Proposals {
         self.last_refusals.get(key)
     }
 
-    /// Groups the queued commands into entries. The commands of the leader get entries of their own, with this term.
+    /// Batches the queued commands into log entries. Commands that only the leader may propose get separate entries,
+    /// which are valid only in the Raft term `term`.
     pub fn flush(&mut self, term: u64) -> Vec<Effect> {
         let (leader_commands, node_commands): (Vec<_>, Vec<_>) =
-            self.queued.drain(..).partition(|(_, tag)| *tag == ProposalTag::Leader);
+            self.queued_commands.drain(..).partition(|(_, tag)| *tag == ProposalTag::Leader);
         let node_entry_count = self.in_flight.values().filter(|tags| !tags.contains(&ProposalTag::Leader)).count();
         let mut effects = Vec::new();
-        if node_entry_count >= MAX_IN_FLIGHT {
-            self.queued = node_commands;
+        if node_entry_count >= MAX_ENTRIES_IN_FLIGHT {
+            self.queued_commands = node_commands;
         } else {
             for entry in node_commands.chunks(MAX_COMMANDS_PER_ENTRY) {
                 effects.push(self.start_proposal(entry, None));
@@ -169,14 +174,14 @@ impl Proposals {
         effects
     }
 
-    /// Keeps an answer until this node has applied its entry.
+    /// Stores the result of a committed proposal until this node has applied the proposal's log entry.
     pub fn defer_answer(&mut self, id: ProposalId, applied: Applied) {
         if self.in_flight.contains_key(&id) {
             self.deferred_answers.insert(id, applied);
         }
     }
 
-    /// Removes and returns the deferred answers about entries up to this index.
+    /// Removes and returns the stored results of proposals whose log entries are applied now.
     pub fn take_applied_answers(&mut self, applied_index: LogIndex) -> BTreeMap<ProposalId, Applied> {
         let answers = std::mem::take(&mut self.deferred_answers);
         let (applied, deferred) = answers.into_iter().partition(|(_, answer)| answer.index <= applied_index);
@@ -184,7 +189,8 @@ impl Proposals {
         applied
     }
 
-    /// Ends a proposal and returns the tags of its commands. None: it is not under way.
+    /// Removes a proposal from those in flight, and returns the tags of its commands. Returns `None` if it was not in
+    /// flight.
     pub fn finish(&mut self, id: ProposalId) -> Option<Vec<ProposalTag>> {
         self.in_flight.remove(&id)
     }
@@ -212,7 +218,8 @@ impl Proposals {
         }
     }
 
-    /// Delays all further commands of the leader, or of the node, after a proposal with these tags has failed.
+    /// Starts the retry delay after a proposal with these tags has failed. The leader's commands and this node's other
+    /// commands have separate delays.
     pub fn record_failed(&mut self, tags: &[ProposalTag]) {
         let retry_at = Some(self.now + RETRY_DELAY);
         if tags.contains(&ProposalTag::Leader) {
@@ -223,7 +230,8 @@ impl Proposals {
     }
 
     fn is_pending(&self, tag: &ProposalTag) -> bool {
-        self.in_flight.values().any(|tags| tags.contains(tag)) || self.queued.iter().any(|(_, queued)| queued == tag)
+        self.in_flight.values().any(|tags| tags.contains(tag))
+            || self.queued_commands.iter().any(|(_, queued)| queued == tag)
     }
 
     fn is_backing_off(&self, tag: &ProposalTag) -> bool {

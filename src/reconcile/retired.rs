@@ -1,12 +1,13 @@
-//! Nodes that are no longer a part of the cluster: their disk went back in time, or the cluster continued without them.
+//! What a retired node does. A node is retired, and no longer a part of the cluster, if its disk was restored to an
+//! older state, or if `hafen recover` continued the cluster without it.
 //!
 //! Input: the fact that this node is retired. Output: stops of all services, in order, until probes see that nothing
-//! runs. The part of the leader is in `leader::membership`.
+//! runs. The leader's side is in `leader::membership`.
 //!
 //! The claims in the state of a retired node may be old, and a machine that was restored with its memory may run
 //! anything. So the node probes every resource that its state knows, with or without a claim. It proposes nothing, does
 //! not lead and does not fence. It no longer pets its watchdog, so the machine is reset if it cannot stop everything in
-//! time. The core exits as clean, which closes the watchdog, only if its state is complete.
+//! time. A clean exit closes the watchdog, so the node exits as clean only if its state lists all resources.
 
 use crate::agent_call::AgentCall;
 use crate::context::Context;
@@ -21,7 +22,7 @@ use hafen_state::{Claim, ClaimKey, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How many operations run at a time.
+/// The maximum number of probes and stops that a retired node runs at the same time.
 const MAX_CONCURRENT_OPS: usize = 8;
 /// The pause before a failed stop, or a probe that could not be run, is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
@@ -29,9 +30,9 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Why a node is no longer a part of the cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RetirementReason {
-    /// Its disk went back in time, so its state is old.
+    /// The node's disk was restored from a backup or snapshot, so its state is outdated.
     OldDisk,
-    /// The cluster continued in a newer generation. The state of this node is complete up to then.
+    /// `hafen recover` continued the cluster without this node. The node's state is complete up to that recovery.
     LeftBehind,
 }
 
@@ -43,9 +44,9 @@ pub(crate) struct Retirement {
     probed_stopped: BTreeSet<ClaimKey>,
     /// Instances that a probe has seen running, with or without a claim.
     probed_running: BTreeSet<ClaimKey>,
-    /// When an operation on this instance may be tried again.
+    /// For each instance whose stop or probe failed: the earliest time of the next try.
     retry_at: BTreeMap<ClaimKey, Duration>,
-    /// Everything is stopped, and the daemon was informed.
+    /// Whether all services are stopped and [`Effect::Exit`] was emitted.
     has_finished: bool,
 }
 
@@ -63,7 +64,7 @@ impl Retirement {
         }
     }
 
-    /// Handles the result of a stop or a probe. Returns false if the operation belongs to another part of the node.
+    /// Handles the result of a stop or a probe. Returns false if this module did not start the operation.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration, out: &mut Output) -> bool {
         let Some((key, kind)) = self.running_ops.remove(&op) else { return false };
         if kind == ActionKind::Stop {
@@ -88,29 +89,29 @@ impl Retirement {
         // The log accepts no reports from this node, so drop them.
         ops.forget_all_claims(out);
         self.retry_at.retain(|_, at| *at > cx.now);
-        let unprobed = self.instances_to_probe(cx);
-        for key in &unprobed {
+        let unprobed_instances = self.instances_to_probe(cx);
+        for key in &unprobed_instances {
             self.start_op(cx, key, ActionKind::Probe, ops, out);
         }
         let graph = self.plan_stops(cx);
-        let ready: BTreeSet<&ClaimKey> =
+        let ready_stops: BTreeSet<&ClaimKey> =
             graph.ready(cx.node()).filter(|step| leads_to_stop(&step.kind)).map(|step| &step.key).collect();
-        for key in ready {
+        for key in ready_stops {
             if self.probed_running.contains(key) {
                 self.start_op(cx, key, ActionKind::Stop, ops, out);
             }
         }
         let has_stops_left = graph.steps().any(|step| step.key.node == *cx.node() && leads_to_stop(&step.kind));
         let is_idle = self.running_ops.is_empty() && ops.is_idle();
-        if is_idle && unprobed.is_empty() && !has_stops_left && !self.has_finished {
+        if is_idle && unprobed_instances.is_empty() && !has_stops_left && !self.has_finished {
             self.has_finished = true;
             out.log("what the cluster ran here is stopped");
-            // An old state does not know all resources, so something may still run.
+            // The state from a restored disk may lack some resources, so one of them may still run.
             out.emit(Effect::Exit { clean: self.reason == Some(RetirementReason::LeftBehind) });
         }
     }
 
-    /// What must still be probed: every claim of this node, and every resource without one.
+    /// The instances that still need a probe, among this node's claims and the resources that have no claim here.
     fn instances_to_probe(&self, cx: &Context) -> Vec<ClaimKey> {
         let mut keys: Vec<ClaimKey> = cx.local_claims().map(|(key, _)| key.clone()).collect();
         for resource in cx.state.current_definitions.keys() {
@@ -122,26 +123,26 @@ impl Retirement {
         keys
     }
 
-    /// The stops of all instances that no probe has seen stopped.
+    /// Plans the stops of all local instances, except those that a probe has found stopped.
     fn plan_stops(&self, cx: &Context) -> Graph {
         let Some(spec) = cx.state.spec() else { return Graph::default() };
-        let mut view = State::clone(&cx.state);
-        view.condemned.clear();
-        view.claims.retain(|key, _| key.node == *cx.node() && !self.probed_stopped.contains(key));
+        let mut local_state = State::clone(&cx.state);
+        local_state.condemned.clear();
+        local_state.claims.retain(|key, _| key.node == *cx.node() && !self.probed_stopped.contains(key));
         for key in &self.probed_running {
             if let Some(claim) = synthetic_claim(cx, key) {
-                view.claims.entry(key.clone()).or_insert(claim);
+                local_state.claims.entry(key.clone()).or_insert(claim);
             }
         }
-        for claim in view.claims.values_mut() {
+        for claim in local_state.claims.values_mut() {
             claim.found_by_probe = false;
         }
-        plan_stops(spec, &mut view, cx.node())
+        plan_stops(spec, &mut local_state, cx.node())
     }
 
-    /// Starts a probe or a stop, unless the instance is busy or must wait.
+    /// Starts a probe or a stop, unless the instance is busy, its retry is not due yet, or too many operations run.
     fn start_op(&mut self, cx: &Context, key: &ClaimKey, kind: ActionKind, ops: &ClaimOps, out: &mut Output) {
-        let is_busy = self.running_ops.values().any(|(running, _)| running == key) || !ops.is_free(key);
+        let is_busy = self.running_ops.values().any(|(running, _)| running == key) || !ops.is_instance_idle(key);
         if is_busy || self.running_ops.len() >= MAX_CONCURRENT_OPS || self.retry_at.contains_key(key) {
             return;
         }
@@ -155,7 +156,7 @@ impl Retirement {
     }
 }
 
-/// A stand-in for the claim of an instance that has none, so that the plan stops it in order.
+/// Makes up a claim for a running instance that has none. The planner orders stops only for instances with a claim.
 fn synthetic_claim(cx: &Context, key: &ClaimKey) -> Option<Claim> {
     let (definition, _) = cx.state.current_definition(&key.instance.resource)?;
     Some(Claim {

@@ -1,5 +1,6 @@
-//! Runs `promoteIf`, which says whether the replica on this node has all that the primary has. On the primary's node it
-//! runs the monitor that decides whether a negative result counts (`state::primaries`).
+//! Runs a resource's `promoteIf` command (the sync check), which says whether the replica on this node has all the data
+//! of the primary. On the primary's node, this module runs an extra monitor instead: a replica's negative result counts
+//! only if the primary was healthy (`state::primaries`).
 //!
 //! If the command fails, hangs or cannot be run, the replica counts as out of sync.
 
@@ -13,8 +14,9 @@ use hafen_state::{Claim, ClaimKey, Command, Phase, PrimaryRecord, STRICT_LEVEL, 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often a replica is checked while it is out of sync. Otherwise it is checked as often as it is monitored.
-const RECHECK_WHILE_BEHIND: Duration = Duration::from_secs(2);
+/// The interval of `promoteIf` while the replica is out of sync. A replica that is in sync is checked at the interval
+/// of its monitor.
+const OUT_OF_SYNC_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SyncChecks {
@@ -23,7 +25,7 @@ pub(crate) struct SyncChecks {
 
 #[derive(Debug, Clone, Default)]
 struct ReplicaSyncState {
-    /// The last run, which may not have ended.
+    /// The latest run of `promoteIf`. It may still be running.
     last_run: Option<SyncCheckRun>,
     last_result: Option<SyncCheckResult>,
 }
@@ -31,7 +33,7 @@ struct ReplicaSyncState {
 #[derive(Debug, Clone, Copy)]
 struct SyncCheckRun {
     started_at: Duration,
-    /// The last entry that this node had applied.
+    /// The index of the last log entry that this node had applied when the run began.
     began_index: LogIndex,
     is_running: bool,
 }
@@ -41,7 +43,7 @@ struct SyncCheckResult {
     is_in_sync: bool,
     began_index: LogIndex,
     finished_at: Duration,
-    /// Since when all checks have had this result.
+    /// When the result last changed. All checks since then have had the same result.
     unchanged_since: Duration,
 }
 
@@ -63,8 +65,8 @@ impl SyncChecks {
         let Some(spec) = state.spec() else { return };
         self.replicas.retain(|resource, replica| replica.is_running() || state.primaries.contains_key(resource));
         for (resource, primary) in &state.primaries {
-            let Some(set) = spec.files.of_resource(resource) else { continue };
-            let Some(command) = &set.promote_if else { continue };
+            let Some(file_set) = spec.files.of_resource(resource) else { continue };
+            let Some(command) = &file_set.promote_if else { continue };
             let Some((primary_key, primary_claim)) = state.serving_primary(resource) else { continue };
             let Some((key, claim)) = state.claims_of(resource).find(|(key, _)| key.node == *cx.node()) else {
                 continue;
@@ -81,9 +83,9 @@ impl SyncChecks {
             }
             let Some(timing) = check_timing(cx, claim) else { continue };
             let replica = self.replicas.entry(resource.clone()).or_default();
-            let valid_from = claim.changed_at.max(primary_claim.changed_at);
+            let min_valid_index = claim.changed_at.max(primary_claim.changed_at);
             let doubted_at = primary.doubted_at.get(cx.node()).copied().unwrap_or_default();
-            replica.expire(valid_from, doubted_at, timing, cx.now);
+            replica.expire(min_valid_index, doubted_at, timing, cx.now);
             replica.start_if_due(cx, resource, command, timing, out);
             if let Some(result) = replica.last_result {
                 report_result(cx, result, primary_key, primary, out);
@@ -107,13 +109,14 @@ impl ReplicaSyncState {
             Some(SyncCheckResult { is_in_sync, began_index: run.began_index, finished_at: now, unchanged_since });
     }
 
-    /// Counts a run that takes too long as out of sync, and drops a result that the log would refuse.
-    fn expire(&mut self, valid_from: LogIndex, doubted_at: LogIndex, timing: SyncCheckTiming, now: Duration) {
+    /// Counts an overdue run as "out of sync". Also drops a result that the log would refuse: one from a run that began
+    /// before `min_valid_index`, or a positive one from a run that began before `doubted_at`.
+    fn expire(&mut self, min_valid_index: LogIndex, doubted_at: LogIndex, timing: SyncCheckTiming, now: Duration) {
         if self.last_run.is_some_and(|run| run.is_running && now >= run.started_at + timing.overdue) {
             self.record_result(false, now);
         }
         self.last_result.take_if(|result| {
-            result.began_index < valid_from || (result.is_in_sync && result.began_index < doubted_at)
+            result.began_index < min_valid_index || (result.is_in_sync && result.began_index < doubted_at)
         });
     }
 
@@ -122,7 +125,8 @@ impl ReplicaSyncState {
             return false;
         }
         let Some(result) = self.last_result else { return true };
-        let interval = if result.is_in_sync { timing.interval } else { timing.interval.min(RECHECK_WHILE_BEHIND) };
+        let interval =
+            if result.is_in_sync { timing.interval } else { timing.interval.min(OUT_OF_SYNC_CHECK_INTERVAL) };
         now >= result.finished_at + interval
     }
 
@@ -150,8 +154,8 @@ fn check_timing(cx: &Context, claim: &Claim) -> Option<SyncCheckTiming> {
     Some(SyncCheckTiming::for_resource(&definition.resource))
 }
 
-/// On the primary's node: reports a replica that does not run as out of sync. Only older versions need that, because
-/// their state does not notice by itself that such a replica misses writes.
+/// Runs on the primary's node, and reports a stopped or failed replica as out of sync. This is needed only below
+/// `STRICT_LEVEL`. From that feature level on, the state machine itself notices that such a replica misses writes.
 fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &PrimaryRecord, out: &mut Output) {
     if cx.state.feature_level >= STRICT_LEVEL {
         return;
@@ -170,7 +174,7 @@ fn report_stopped_replica(cx: &Context, resource: &ResourceId, primary: &Primary
     }
 }
 
-/// Proposes a result that differs from what the log says.
+/// Proposes the result of `promoteIf`, if it differs from what the log says about this replica.
 fn report_result(
     cx: &Context,
     result: SyncCheckResult,
@@ -178,12 +182,16 @@ fn report_result(
     primary: &PrimaryRecord,
     out: &mut Output,
 ) {
-    let is_trusted = primary.in_sync.contains(cx.node()) && !primary.doubted_at.contains_key(cx.node());
-    if result.is_in_sync == is_trusted {
+    let is_in_sync_in_log = primary.in_sync.contains(cx.node()) && !primary.doubted_at.contains_key(cx.node());
+    if result.is_in_sync == is_in_sync_in_log {
         return;
     }
-    // Older versions accept every negative result at once, even one that only the death of the primary caused.
-    if !result.is_in_sync && cx.state.feature_level < STRICT_LEVEL && !outlasts_primary_death(cx, result, primary_key) {
+    // Below this feature level, the log accepts every negative result at once. But `promoteIf` also fails when the
+    // primary has died, so wait until that cause can be ruled out.
+    if !result.is_in_sync
+        && cx.state.feature_level < STRICT_LEVEL
+        && !is_primary_death_ruled_out(cx, result, primary_key)
+    {
         return;
     }
     let resource = &primary_key.instance.resource;
@@ -196,8 +204,9 @@ fn report_result(
     out.propose_once(ProposalTag::InSync(resource.clone()), command);
 }
 
-/// Whether a result has lasted so long that the cluster would have noticed the death of the primary's node.
-fn outlasts_primary_death(cx: &Context, result: SyncCheckResult, primary_key: &ClaimKey) -> bool {
+/// Whether the primary's node is still heard although the result has been the same for twice `suspectAfter`. Then the
+/// death of that node cannot be the cause of the result.
+fn is_primary_death_ruled_out(cx: &Context, result: SyncCheckResult, primary_key: &ClaimKey) -> bool {
     let Some(node) = cx.state.nodes.get(&primary_key.node) else { return false };
     result.finished_at >= result.unchanged_since + 2 * cx.suspect_after()
         && cx.contacts.is_boot_heard(&primary_key.node, &node.incarnation.boot, cx.suspect_after())

@@ -1,11 +1,12 @@
 //! The early power check: the leader reads the power of a node that has just fallen silent. If it is off, the leader
 //! need not wait for `suspectAfter`.
 //!
-//! Input: heartbeats, and the answers of fencing devices. Output: requests for their status, and whether a node reads
-//! off. The reading is no evidence. It makes the node suspect, and the node is then fenced as always.
+//! Input: heartbeats, and the answers of fencing devices. Output: requests for the power state, and whether the devices
+//! report a node as off. Such a report is not evidence. It only makes the node suspect, and the node is then fenced as
+//! usual.
 //!
 //! Invariants:
-//! - a device is asked once in each silence, and its answer counts only in that silence;
+//! - a device is asked once each time a node falls silent, and its answer counts only until the node is heard again;
 //! - a device that ever read "off" for a running node is not asked;
 //! - a device that fails to answer changes nothing.
 
@@ -19,31 +20,33 @@ use hafen_state::{Membership, NodeState, SECTIONS_LEVEL};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// After so many missing heartbeats the devices are asked. One or two get lost in any network.
+/// The leader asks a node's fencing devices for its power state after this many missing heartbeats. One or two get lost
+/// in any network.
 const MISSED_BEATS_BEFORE_CHECK: u32 = 3;
 
-/// The nodes that this leader does not hear.
+/// The nodes whose heartbeats the leader misses, with the results of their early power checks.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct SilentNodes {
-    silences: BTreeMap<NodeId, Silence>,
+    silences: BTreeMap<NodeId, SilencePeriod>,
 }
 
 #[derive(Debug, Clone)]
-struct Silence {
+struct SilencePeriod {
     boot: BootId,
-    /// How long the silence had lasted at the last step. A shorter one is a new silence.
+    /// The time since the node's last heartbeat, as of the previous step. If the next value is smaller, the node was
+    /// heard in between.
     duration: Duration,
     checked_devices: BTreeSet<DeviceId>,
     devices_reading_off: BTreeSet<DeviceId>,
 }
 
-/// How long a node may be silent before its devices are asked.
+/// How long a node may send no heartbeats before the leader asks its fencing devices for its power state.
 pub(crate) fn early_check_delay(cx: &Context) -> Duration {
-    cx.detection().heartbeat * MISSED_BEATS_BEFORE_CHECK
+    cx.failure_detection().heartbeat * MISSED_BEATS_BEFORE_CHECK
 }
 
 impl SilentNodes {
-    /// Handles the answer of a device to an early check.
+    /// Records the power state that a fencing device has reported for a silent node.
     pub fn on_check_finished(&mut self, node: &NodeId, device: &DeviceId, reading: &PowerReading) {
         let Some(silence) = self.silences.get_mut(node) else { return };
         let reads_off = *reading == PowerReading::Off || planted(Planted::EarlyLookAlwaysOff);
@@ -52,10 +55,10 @@ impl SilentNodes {
         }
     }
 
-    /// Tracks which nodes are silent, and asks their devices.
+    /// Tracks which nodes are silent, and asks their fencing devices for the power state.
     pub fn run_early_checks(&mut self, cx: &Context, device_checks: &mut DeviceChecks, out: &mut Output) {
-        let mut previous = std::mem::take(&mut self.silences);
-        // Below this feature level the cluster does not remember which devices were wrong.
+        let mut previous_silences = std::mem::take(&mut self.silences);
+        // Below this feature level the cluster does not remember which devices once reported "off" for a running node.
         if !cx.leadership.is_self || cx.is_in_stall_grace() || cx.state.feature_level < SECTIONS_LEVEL {
             return;
         }
@@ -66,11 +69,11 @@ impl SilentNodes {
             if node.restarting || duration <= check_delay {
                 continue;
             }
-            let mut silence = match previous.remove(name) {
+            let mut silence = match previous_silences.remove(name) {
                 Some(silence) if silence.boot == *boot && silence.duration <= duration => {
-                    Silence { duration, ..silence }
+                    SilencePeriod { duration, ..silence }
                 }
-                Some(_) | None => Silence::new(boot.clone(), duration),
+                Some(_) | None => SilencePeriod::new(boot.clone(), duration),
             };
             if node.membership == Membership::Online && duration < cx.suspect_after() {
                 silence.check_devices(cx, name, node, device_checks, out);
@@ -84,16 +87,18 @@ impl SilentNodes {
     pub fn reads_off(&self, name: &NodeId, node: &NodeState) -> bool {
         let Some(silence) = self.silences.get(name) else { return false };
         let Some(document) = &node.document else { return false };
-        silence.boot == node.incarnation.boot && document.node.fencing.iter().any(|level| silence.is_level_off(level))
+        silence.boot == node.incarnation.boot
+            && document.node.fencing.iter().any(|fencing_level| silence.is_fencing_level_off(fencing_level))
     }
 }
 
-impl Silence {
+impl SilencePeriod {
     fn new(boot: BootId, duration: Duration) -> Self {
         Self { boot, duration, checked_devices: BTreeSet::new(), devices_reading_off: BTreeSet::new() }
     }
 
-    /// Asks the trusted devices of the silent node that were not asked in this silence.
+    /// Asks each trusted fencing device of the silent node for the power state, unless it was already asked since the
+    /// node fell silent.
     fn check_devices(
         &mut self,
         cx: &Context,
@@ -103,10 +108,11 @@ impl Silence {
         out: &mut Output,
     ) {
         let Some(document) = &node.document else { return };
-        let untrusted = cx.state.untrusted_devices();
+        let untrusted_devices = cx.state.untrusted_devices();
         let time_left = cx.suspect_after() - self.duration;
         for device in document.devices.keys() {
-            let is_trusted = !untrusted.contains_key(device) && !cx.state.previously_distrusted.contains(device);
+            let is_trusted =
+                !untrusted_devices.contains_key(device) && !cx.state.previously_distrusted.contains(device);
             if is_trusted
                 && !self.checked_devices.contains(device)
                 && device_checks.start_early_check(cx, device, name, time_left, out)
@@ -116,7 +122,7 @@ impl Silence {
         }
     }
 
-    fn is_level_off(&self, level: &[DeviceId]) -> bool {
-        !level.is_empty() && level.iter().all(|device| self.devices_reading_off.contains(device))
+    fn is_fencing_level_off(&self, fencing_level: &[DeviceId]) -> bool {
+        !fencing_level.is_empty() && fencing_level.iter().all(|device| self.devices_reading_off.contains(device))
     }
 }

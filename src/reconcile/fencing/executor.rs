@@ -1,6 +1,6 @@
 //! Carries out the fencing attempts that name this node as their executor, and switches fenced nodes on again.
 //!
-//! Each attempt is carried out once. Its result is proposed until the log has answered.
+//! Each attempt is carried out once. Its result is proposed until the log accepts or refuses it.
 
 use crate::Effect;
 use crate::context::Context;
@@ -13,16 +13,17 @@ use std::time::Duration;
 
 /// The time-out for switching a fenced node on again, per device.
 const SWITCH_ON_TIMEOUT: Duration = Duration::from_secs(60);
-/// The work of an attempt ends this long before its deadline, so that there is time to commit the result.
+/// The fence agents must finish this long before the deadline of the fencing attempt, so that there is time to commit
+/// the result.
 const RESULT_MARGIN: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FenceExecutor {
-    executions: BTreeMap<AttemptId, Execution>,
+    executions: BTreeMap<AttemptId, ExecutionStage>,
 }
 
 #[derive(Debug, Clone)]
-enum Execution {
+enum ExecutionStage {
     Fencing,
     Fenced { outcome: FenceOutcome, is_proposed: bool },
     SwitchingOn,
@@ -31,30 +32,31 @@ enum Execution {
 
 impl FenceExecutor {
     pub fn on_fence_finished(&mut self, attempt: AttemptId, outcome: FenceOutcome) {
-        self.executions.insert(attempt, Execution::Fenced { outcome, is_proposed: false });
+        self.executions.insert(attempt, ExecutionStage::Fenced { outcome, is_proposed: false });
     }
 
     pub fn on_switched_on(&mut self, attempt: AttemptId, error: Option<String>) {
-        self.executions.insert(attempt, Execution::SwitchedOn { error, is_proposed: false });
+        self.executions.insert(attempt, ExecutionStage::SwitchedOn { error, is_proposed: false });
     }
 
-    /// The log has answered the report of a result, so this part of the attempt is over.
+    /// Forgets a finished switch-off or switch-on, because the log has accepted or refused its report.
     pub fn on_report_answered(&mut self, attempt: AttemptId) {
-        if let Some(Execution::Fenced { .. } | Execution::SwitchedOn { .. }) = self.executions.get(&attempt) {
+        if let Some(ExecutionStage::Fenced { .. } | ExecutionStage::SwitchedOn { .. }) = self.executions.get(&attempt) {
             self.executions.remove(&attempt);
         }
     }
 
-    /// The proposal of a result has failed, so it is proposed again.
+    /// Marks the result of a fencing attempt to be proposed again, because its proposal has failed.
     pub fn on_report_failed(&mut self, attempt: AttemptId) {
-        if let Some(Execution::Fenced { is_proposed, .. } | Execution::SwitchedOn { is_proposed, .. }) =
+        if let Some(ExecutionStage::Fenced { is_proposed, .. } | ExecutionStage::SwitchedOn { is_proposed, .. }) =
             self.executions.get_mut(&attempt)
         {
             *is_proposed = false;
         }
     }
 
-    /// Begins the work that the attempts ask of this node, and proposes the results of work that has ended.
+    /// Starts the switch-offs and switch-ons that the fencing attempts assign to this node, and proposes the results of
+    /// finished ones.
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         for (&id, attempt) in &cx.state.attempts {
             if attempt.outcome.is_none() && attempt.executor == *cx.incarnation() {
@@ -68,33 +70,36 @@ impl FenceExecutor {
         }
     }
 
-    /// Begins to fence, unless that has begun already.
+    /// Starts to switch off the node of a fencing attempt, unless this node has already started that.
     fn fence(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
         if self.executions.contains_key(&id) {
             return;
         }
         let target = attempt.node.clone();
-        // If one of the level's devices is missing, the node cannot be proven off: a machine may have a second power
-        // supply.
-        if let Some(missing) = attempt.devices.iter().find(|name| find_device(cx, attempt, name).is_none()) {
-            self.on_fence_finished(id, FenceOutcome::Failed(format!("{missing} is no device of {target} any more")));
+        // If one device of the fencing level is missing, the node cannot be proven off: a machine may have a second
+        // power supply.
+        if let Some(missing_device) = attempt.devices.iter().find(|name| find_device(cx, attempt, name).is_none()) {
+            self.on_fence_finished(
+                id,
+                FenceOutcome::Failed(format!("{missing_device} is no device of {target} any more")),
+            );
             return;
         }
-        let remaining = Duration::from_millis(attempt.deadline_ms.saturating_sub(cx.state.now_ms));
-        let timeout = remaining.saturating_sub(RESULT_MARGIN).max(RESULT_MARGIN);
-        self.executions.insert(id, Execution::Fencing);
+        let time_to_deadline = Duration::from_millis(attempt.deadline_ms.saturating_sub(cx.state.now_ms));
+        let timeout = time_to_deadline.saturating_sub(RESULT_MARGIN).max(RESULT_MARGIN);
+        self.executions.insert(id, ExecutionStage::Fencing);
         out.emit(Effect::Fence { attempt: id, target, devices: existing_devices(cx, attempt), timeout });
     }
 
-    /// Begins to switch the target on again, unless that has begun already.
+    /// Starts to switch the fenced node on again, unless this node has already started that.
     fn switch_on(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
         match self.executions.get(&id) {
-            // The log has the result of the fencing, so its report ends here. The answer to that report may have been
-            // lost together with the leader that was fenced.
-            None | Some(Execution::Fenced { .. }) => {}
-            Some(Execution::Fencing | Execution::SwitchingOn | Execution::SwitchedOn { .. }) => return,
+            // The result of the switch-off is committed, so stop proposing it. This node may never have been informed
+            // of that, if the fenced node was the leader.
+            None | Some(ExecutionStage::Fenced { .. }) => {}
+            Some(ExecutionStage::Fencing | ExecutionStage::SwitchingOn | ExecutionStage::SwitchedOn { .. }) => return,
         }
-        self.executions.insert(id, Execution::SwitchingOn);
+        self.executions.insert(id, ExecutionStage::SwitchingOn);
         out.emit(Effect::SwitchOn {
             attempt: id,
             target: attempt.node.clone(),
@@ -107,11 +112,11 @@ impl FenceExecutor {
         let tag = ProposalTag::FenceAttempt(attempt);
         let executor = cx.incarnation().clone();
         match self.executions.get_mut(&attempt) {
-            Some(Execution::Fenced { outcome, is_proposed }) if !*is_proposed => {
+            Some(ExecutionStage::Fenced { outcome, is_proposed }) if !*is_proposed => {
                 *is_proposed =
                     out.propose_once(tag, Command::FenceResult { attempt, executor, outcome: outcome.clone() });
             }
-            Some(Execution::SwitchedOn { error, is_proposed }) if !*is_proposed => {
+            Some(ExecutionStage::SwitchedOn { error, is_proposed }) if !*is_proposed => {
                 *is_proposed = out.propose_once(tag, Command::SwitchedOn { attempt, executor, error: error.clone() });
             }
             Some(_) | None => {}
@@ -119,8 +124,8 @@ impl FenceExecutor {
     }
 }
 
-/// Whether this node must switch the target of an attempt on again. The executor does it, or the leader if the executor
-/// is gone. It does no harm if both do it.
+/// Whether this node must switch the fenced node on again. The node that switched it off does that, or the leader if
+/// that node is not online. It does no harm if both do it.
 fn must_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
     if attempt.switch_on != SwitchOnState::Wanted {
         return false;
@@ -131,7 +136,7 @@ fn must_switch_on(cx: &Context, attempt: &FenceAttempt) -> bool {
     cx.leadership.is_self && cx.state.leader.as_ref().is_some_and(|leader| leader.incarnation == *cx.incarnation())
 }
 
-/// The devices of an attempt, without those that git has removed in the meantime.
+/// The devices of a fencing attempt, without those that a commit has removed in the meantime.
 fn existing_devices(cx: &Context, attempt: &FenceAttempt) -> Vec<(DeviceId, FencingDevice)> {
     let mut devices = Vec::new();
     for name in &attempt.devices {

@@ -1,8 +1,9 @@
-//! A boot that was proven off but is alive. It must not run anything, and it can never join again.
+//! What a node does if the cluster has proven its current boot off although it is alive. Such a boot must not run
+//! anything, and it can never join again.
 //!
-//! Its claims have ended, so other nodes may run the same services. So it stops everything at once, in order, and with
-//! the definitions with which the instances were started. It takes these from the last state in which this boot still
-//! counted. It reports nothing, because the log would refuse its reports.
+//! The boot's claims have ended, so other nodes may run the same services. The node therefore stops everything at once,
+//! in order. It takes the definitions of the instances from the last state before the fencing. It reports nothing,
+//! because the log would refuse its reports.
 //!
 //! A daemon that *starts* on a fenced boot does not know what this boot was allowed to run, so it may not stop
 //! anything. It probes each resource once and shows operators what it has found. They must reboot the machine.
@@ -13,41 +14,43 @@ use crate::context::Context;
 use crate::local_stops::{leads_to_stop, plan_stops};
 use crate::ops::ClaimOps;
 use crate::output::Output;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use hafen_model::{ActionKind, AgentOutcome, InstanceId, MonitorResult, ResourceId};
 use hafen_state::{ClaimKey, State};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// How many probes run at a time.
+/// The maximum number of probes that a fenced boot runs at the same time.
 const MAX_CONCURRENT_PROBES: usize = 8;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FencedBoot {
     /// The last state in which this boot was not fenced. None: this daemon never saw one.
-    last_valid_state: Option<Arc<State>>,
+    state_before_fencing: Option<Arc<State>>,
     running_stops: BTreeMap<OpId, ClaimKey>,
     /// Claims whose stop has ended, successfully or not. Each is tried once.
     finished_stops: BTreeSet<ClaimKey>,
     has_logged_fencing: bool,
-    /// The probes of a daemon that does not know what this boot ran.
+    /// The running probes. Only a daemon that started after the fencing probes, because it does not know which services
+    /// this boot ran.
     running_probes: BTreeMap<OpId, ResourceId>,
     probe_readings: BTreeMap<ResourceId, MonitorResult>,
-    /// The leftovers that the daemon's log already names.
+    /// The resources found running on this fenced boot for which a warning was already logged.
     logged_leftovers: BTreeSet<ResourceId>,
 }
 
 impl FencedBoot {
-    /// Keeps the current state if this boot counts in it, and is proven off in the next one.
+    /// Saves the current state if `next_state` is the first one in which this boot is fenced. The saved state lists the
+    /// services to stop.
     pub fn detect_fencing(&mut self, cx: &Context, next_state: &State) {
-        // A daemon that has just started never saw a state in which this boot counted.
-        let is_current_boot = cx.own_node().is_some_and(|node| node.incarnation.boot == cx.incarnation().boot);
+        // A daemon that starts on an already fenced boot never sees a state from before the fencing, so it saves none.
+        let is_current_boot = cx.own_node_state().is_some_and(|node| node.incarnation.boot == cx.incarnation().boot);
         if is_current_boot && !cx.is_boot_fenced() && cx.is_boot_fenced_in(next_state) {
-            self.last_valid_state.get_or_insert_with(|| Arc::clone(&cx.state));
+            self.state_before_fencing.get_or_insert_with(|| Arc::clone(&cx.state));
         }
     }
 
-    /// Handles the result of a stop or a probe. Returns false if the operation belongs to another part of the node.
+    /// Handles the result of a stop or a probe. Returns false if this module did not start the operation.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, out: &mut Output) -> bool {
         if let Some(resource) = self.running_probes.remove(&op) {
             self.probe_readings.insert(resource, outcome.monitor_result());
@@ -61,28 +64,28 @@ impl FencedBoot {
         true
     }
 
-    /// Stops everything that this boot ran. If this daemon does not know what that is, it only probes.
+    /// Stops all services that this boot ran. If this daemon does not know which those are, it only probes.
     pub fn stop_services(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
         if !self.has_logged_fencing {
             self.has_logged_fencing = true;
             out.log("this boot was proven off: nothing may run here; reboot this machine to let it in again");
         }
-        let Some(last_valid_state) = &self.last_valid_state else {
+        let Some(state_before_fencing) = &self.state_before_fencing else {
             self.probe_all_resources(cx, out);
             return;
         };
-        let Some(spec) = last_valid_state.spec() else { return };
-        let mut view = State::clone(last_valid_state);
-        view.claims.retain(|key, _| key.node == *cx.node() && !self.finished_stops.contains(key));
-        let graph = plan_stops(spec, &mut view, cx.node());
+        let Some(spec) = state_before_fencing.spec() else { return };
+        let mut local_state = State::clone(state_before_fencing);
+        local_state.claims.retain(|key, _| key.node == *cx.node() && !self.finished_stops.contains(key));
+        let graph = plan_stops(spec, &mut local_state, cx.node());
         for step in graph.ready(cx.node()) {
             let key = &step.key;
-            let is_busy = self.running_stops.values().any(|running| running == key) || !ops.is_free(key);
+            let is_busy = self.running_stops.values().any(|running| running == key) || !ops.is_instance_idle(key);
             if !leads_to_stop(&step.kind) || is_busy {
                 continue;
             }
-            let Some(claim) = view.claims.get(key) else { continue };
-            let Some(definition) = view.definitions.get(&claim.definition) else { continue };
+            let Some(claim) = local_state.claims.get(key) else { continue };
+            let Some(definition) = local_state.definitions.get(&claim.definition) else { continue };
             let op = AgentCall::under_claim(key, claim, ActionKind::Stop, definition).run(cx, out);
             self.running_stops.insert(op, key.clone());
         }
@@ -101,7 +104,7 @@ impl FencedBoot {
             let op = AgentCall::probe(&cx.probe_key(name), definition).run(cx, out);
             self.running_probes.insert(op, name.clone());
         }
-        for name in self.leftovers() {
+        for name in self.leftover_resources() {
             if self.logged_leftovers.insert(name.clone()) {
                 let key = ClaimKey { instance: InstanceId::plain(name), node: cx.node().clone() };
                 out.log_instance(
@@ -112,8 +115,8 @@ impl FencedBoot {
         }
     }
 
-    /// Resources that run here, or may run here because their probe was not clear.
-    fn leftovers(&self) -> Vec<ResourceId> {
+    /// The resources that a probe found running here, or whose probe was inconclusive.
+    fn leftover_resources(&self) -> Vec<ResourceId> {
         self.probe_readings
             .iter()
             .filter(|(_, reading)| may_be_running(**reading))
@@ -121,11 +124,11 @@ impl FencedBoot {
             .collect()
     }
 
-    pub fn problem(&self, cx: &Context) -> Option<Problem> {
+    pub fn problem(&self, cx: &Context) -> Option<LocalProblem> {
         if !cx.is_boot_fenced() {
             return None;
         }
-        Some(Problem::BootFenced { node: cx.node().clone(), leftovers: self.leftovers() })
+        Some(LocalProblem::BootFenced { node: cx.node().clone(), leftovers: self.leftover_resources() })
     }
 }
 

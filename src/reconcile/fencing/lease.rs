@@ -1,5 +1,5 @@
-//! The lease of this node: how a node that only its watchdog can fence knows that the cluster still counts on it. The
-//! part of the leader is in `leader::peer_leases`.
+//! The watchdog lease of this node. A node that only its own watchdog can fence may run services only while the leader
+//! renews its lease. The leader's side is in `leader::peer_leases`.
 //!
 //! A lease begins when the node *sent* a heartbeat that the leader later acknowledged, so the time that the
 //! acknowledgement takes does not matter. While the lease is fresh, the node pets its watchdog. Every
@@ -8,14 +8,14 @@
 //! and `stopBudget` are over, the watchdog resets the machine. A node without claims keeps petting, so that a broken
 //! switch does not reboot idle nodes.
 //!
-//! The leader counts with the watchdog times that the node has reported, as long as that report is agreed. So the node
-//! withdraws its report before it closes the watchdog or arms it with another time-out. It pets for longer only after
-//! the longer time is agreed.
+//! The node reports its watchdog and its lease times to the log. The leader relies on that report as long as it is in
+//! the committed state. So the node withdraws the report before it closes the watchdog or arms it with another
+//! time-out. It pets for a longer time only after a report with that time is committed.
 //!
 //! During maintenance no node is reset because its network fails: the node withdraws its report and closes the
 //! watchdog. It arms and reports again when it knows that the maintenance is over and has a fresh lease. So a node that
-//! is cut off when the maintenance ends may keep running for any time: without an agreed report, time cannot prove it
-//! off.
+//! is cut off when the maintenance ends may keep running for any time: without a committed report, the expiry of its
+//! lease is not evidence.
 //!
 //! Deliberately absent: what counts as evidence (`state::watchdog`), the device (`agent::watchdog`), sockets.
 
@@ -24,7 +24,7 @@ use crate::isolation::Isolation;
 use crate::ops::ClaimOps;
 use crate::output::Output;
 use crate::probes::ProbeTracker;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
 use crate::{Effect, WatchdogError};
 use hafen_model::planted::{Planted, planted};
@@ -35,8 +35,8 @@ use std::time::Duration;
 
 /// The pause before a watchdog that could not be armed is tried again.
 const ARM_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// A proposal without an answer may still be committed within this time. The log gives up a proposal after 10 s, once
-/// at the node that made it and once more at the leader.
+/// How long after it was made a proposal with an unknown outcome may still be committed. A proposal times out after 10
+/// s at the node that made it, and after another 10 s at the leader.
 const MAX_COMMIT_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Default)]
@@ -48,18 +48,19 @@ pub(crate) struct Lease {
     renewed_at: Option<Duration>,
     /// The end time of the last [`Effect::PetWatchdog`].
     petted_until: Option<Duration>,
-    /// Why arming failed last. It is kept so that the daemon's log gets each reason only once.
+    /// The error of the last failed try to arm the watchdog. It is stored so that the same error is logged only once.
     last_arm_error: Option<String>,
-    /// A watchdog that an earlier daemon may have left armed was closed.
+    /// Whether this daemon has closed the watchdog. It does so even if it never armed it, because the previous daemon
+    /// process may have.
     is_watchdog_closed: bool,
     /// Why the watchdog is still running although it should be closed.
     disarm_error: Option<String>,
-    /// The last report that was proposed. Deleted when it is agreed.
+    /// The last watchdog report that this node proposed. It is cleared when that report is committed.
     proposed_report: Option<ProposedReport>,
-    /// Set when a report was proposed while an earlier one had no answer. Until this time the earlier one may still be
-    /// committed.
-    late_commit_until: Duration,
-    /// The watchdog must reset this machine, and nothing changes that.
+    /// Until this time, an older watchdog report may still be committed. It is set when a report is proposed while the
+    /// outcome of the previous one is unknown.
+    late_commit_deadline: Duration,
+    /// Whether this node has decided to let its watchdog reset the machine. The decision is final.
     must_reset: bool,
 }
 
@@ -79,18 +80,18 @@ enum WatchdogState {
     },
     Armed {
         timeout: Duration,
-        facts: WatchdogInfo,
+        device_info: WatchdogInfo,
     },
     Failed {
         reason: String,
         failed_at: Duration,
     },
-    /// The device was asked for `timeout` but took another time-out, which does not fit the lease. To ask again would
+    /// The driver was asked for `timeout` but set another time-out, which is too long for the lease. Asking again would
     /// change nothing.
     TimeoutMismatch {
         path: String,
         timeout: Duration,
-        facts: WatchdogInfo,
+        device_info: WatchdogInfo,
         reason: String,
     },
 }
@@ -113,7 +114,7 @@ impl fmt::Display for ResetCause {
     }
 }
 
-/// The parts of the node that know more than the log about what runs here.
+/// The components of this node that know about local services that the log does not list correctly yet.
 pub(crate) struct LocalServices<'a> {
     pub ops: &'a ClaimOps,
     pub isolation: &'a Isolation,
@@ -126,7 +127,8 @@ impl Lease {
         matches!(self.watchdog, WatchdogState::Armed { .. })
     }
 
-    /// The age of the newest acknowledged heartbeat, if the lease runs low. None: the lease is fresh, or there is none.
+    /// The age of the newest acknowledged heartbeat, if it is older than `selfStopAfter`. Returns `None` if the lease
+    /// is fresh or the watchdog is not armed.
     pub fn age_if_low(&self, cx: &Context) -> Option<Duration> {
         if !self.is_armed() || self.is_fresh(cx, self.timing?) {
             return None;
@@ -134,13 +136,13 @@ impl Lease {
         Some(self.renewed_at.map_or(Duration::MAX, |renewed_at| cx.elapsed(renewed_at)))
     }
 
-    /// When the lease runs low, unless it is renewed.
+    /// When this node must begin to stop its services, unless the lease is renewed before.
     pub fn next_due(&self, cx: &Context) -> Option<Duration> {
         let runs_low_at = self.renewed_at? + self.timing?.self_stop_after + Duration::from_millis(1);
         if self.is_armed() && runs_low_at > cx.now { Some(runs_low_at) } else { None }
     }
 
-    /// The leader acknowledged the heartbeat that this node sent at this time.
+    /// Renews the lease, because the leader has acknowledged the heartbeat that this node sent at `sent_at`.
     pub fn renew(&mut self, sent_at: Duration, now: Duration) {
         self.renewed_at = self.renewed_at.max(Some(sent_at.min(now)));
     }
@@ -155,8 +157,8 @@ impl Lease {
             }
             return;
         };
-        let facts = match result {
-            Ok(facts) => facts,
+        let device_info = match result {
+            Ok(device_info) => device_info,
             Err(WatchdogError(reason)) => {
                 self.log_arm_error(&reason, out);
                 self.watchdog = WatchdogState::Failed { reason, failed_at: now };
@@ -164,17 +166,17 @@ impl Lease {
             }
         };
         self.disarm_error = None;
-        let budget = self.timing.unwrap_or(LeaseTiming::DEFAULT).inequality(facts.timeout);
-        if budget.holds() {
-            self.watchdog = WatchdogState::Armed { timeout, facts };
+        let lease_inequality = self.timing.unwrap_or(LeaseTiming::DEFAULT).inequality(device_info.timeout);
+        if lease_inequality.holds() {
+            self.watchdog = WatchdogState::Armed { timeout, device_info };
         } else {
-            let reason = format!("its time-out does not fit: {budget}");
+            let reason = format!("its time-out does not fit: {lease_inequality}");
             self.log_arm_error(&reason, out);
-            self.watchdog = WatchdogState::TimeoutMismatch { path, timeout, facts, reason };
+            self.watchdog = WatchdogState::TimeoutMismatch { path, timeout, device_info, reason };
         }
     }
 
-    /// Logs why arming failed, unless the log already has that line from the last try.
+    /// Logs why the watchdog could not be armed, unless the previous try failed with the same reason.
     fn log_arm_error(&mut self, reason: &str, out: &mut Output) {
         if self.last_arm_error.as_deref() != Some(reason) {
             self.last_arm_error = Some(reason.to_owned());
@@ -184,13 +186,13 @@ impl Lease {
 
     /// Arms, reports and pets the watchdog, or closes it.
     pub fn reconcile_watchdog(&mut self, cx: &Context, services: &LocalServices<'_>, out: &mut Output) {
-        let wanted = wanted_watchdog(cx);
-        self.disarm_if_unused(cx, wanted.as_ref(), out);
-        if let Some(device) = &wanted {
+        let wanted_device = wanted_watchdog(cx);
+        self.disarm_if_unused(cx, wanted_device.as_ref(), out);
+        if let Some(device) = &wanted_device {
             self.update_timing(cx);
             self.arm_if_possible(cx, device, out);
         }
-        self.report_watchdog(cx, wanted.as_ref(), out);
+        self.report_watchdog(cx, wanted_device.as_ref(), out);
         if !self.is_armed() {
             self.pet_inherited_watchdog(cx, out);
             return;
@@ -207,24 +209,25 @@ impl Lease {
         }
     }
 
-    pub fn problem(&self, cx: &Context) -> Option<Problem> {
+    pub fn problem(&self, cx: &Context) -> Option<LocalProblem> {
         let arm_error = match &self.watchdog {
             WatchdogState::Failed { reason, .. } | WatchdogState::TimeoutMismatch { reason, .. } => Some(reason),
-            // The watchdog is being tried once more.
+            // A retry is in progress, so keep showing the previous error.
             WatchdogState::Arming { .. } => self.last_arm_error.as_ref(),
             WatchdogState::Off | WatchdogState::Armed { .. } => None,
         };
         let node = cx.node().clone();
         let disarm_error = self.disarm_error.clone();
         match arm_error {
-            Some(reason) => Some(Problem::WatchdogNotArmed { node, reason: reason.clone(), disarm_error }),
-            None => Some(Problem::WatchdogNotDisarmed { node, error: disarm_error? }),
+            Some(reason) => Some(LocalProblem::WatchdogNotArmed { node, reason: reason.clone(), disarm_error }),
+            None => Some(LocalProblem::WatchdogNotDisarmed { node, error: disarm_error? }),
         }
     }
 
     fn arm_if_possible(&mut self, cx: &Context, device: &DeviceId, out: &mut Output) {
-        // A report from an earlier daemon of this boot counts until it is withdrawn, so use its times.
-        let timing = match agreed_report(cx) {
+        // The leader relies on a committed watchdog report until it is withdrawn, even if a previous daemon process
+        // made it. So use the times of that report.
+        let timing = match committed_watchdog_report(cx) {
             Some(report) => report.timing,
             None => cx.state.lease_timing(),
         };
@@ -235,12 +238,12 @@ impl Lease {
             WatchdogState::Arming { .. } => false,
             WatchdogState::Armed { .. } => self.needs_rearming(cx) && self.is_report_withdrawn(cx),
             WatchdogState::Failed { failed_at, .. } => cx.elapsed(*failed_at) >= ARM_RETRY_DELAY,
-            WatchdogState::TimeoutMismatch { path: armed_path, timeout: requested_timeout, facts, .. } => {
-                *armed_path != path || *requested_timeout != timeout || timing.inequality(facts.timeout).holds()
+            WatchdogState::TimeoutMismatch { path: armed_path, timeout: requested_timeout, device_info, .. } => {
+                *armed_path != path || *requested_timeout != timeout || timing.inequality(device_info.timeout).holds()
             }
         };
-        // Wait for the first acknowledgement: a node that has just asked for a lease must not stop because it has none.
-        // Do not wait for this node's `Join`: services that an earlier daemon of this boot started are already running.
+        // Arm only with a fresh lease. Otherwise the node would have to stop its services at once. Do not wait for this
+        // node's `Join`, because services from a previous daemon process may already be running.
         if can_arm && self.is_fresh(cx, timing) && !cx.is_boot_fenced() {
             self.timing = Some(timing);
             self.is_watchdog_closed = false;
@@ -249,13 +252,13 @@ impl Lease {
         }
     }
 
-    /// Closes a watchdog that is not armed properly or not wanted, also one that an earlier daemon left open. Waits
-    /// until no agreed report depends on it.
-    fn disarm_if_unused(&mut self, cx: &Context, wanted: Option<&DeviceId>, out: &mut Output) {
+    /// Closes the watchdog if it is not wanted or could not be armed properly, even if a previous daemon process opened
+    /// it. This waits until the node's watchdog report is withdrawn from the log.
+    fn disarm_if_unused(&mut self, cx: &Context, wanted_device: Option<&DeviceId>, out: &mut Output) {
         let is_unused = match &self.watchdog {
-            // Wait for the answer. Otherwise it would be taken for the answer to a later request.
+            // Wait for the result of arming. Otherwise that result would be mistaken for the result of closing.
             WatchdogState::Arming { .. } => false,
-            WatchdogState::Off | WatchdogState::Armed { .. } => wanted.is_none(),
+            WatchdogState::Off | WatchdogState::Armed { .. } => wanted_device.is_none(),
             WatchdogState::Failed { .. } | WatchdogState::TimeoutMismatch { .. } => true,
         };
         if !is_unused || !cx.has_joined() || !self.is_report_withdrawn(cx) {
@@ -266,25 +269,25 @@ impl Lease {
             self.petted_until = None;
             out.emit(Effect::DisarmWatchdog);
         }
-        if wanted.is_none() {
+        if wanted_device.is_none() {
             self.watchdog = WatchdogState::Off;
         }
     }
 
-    /// Whether no report about this node's watchdog is agreed, and no earlier proposal can still change that.
+    /// Whether the state has no report about this node's watchdog, and no pending proposal can still add one.
     fn is_report_withdrawn(&self, cx: &Context) -> bool {
         let may_commit_late =
             self.proposed_report.as_ref().is_some_and(|proposed| cx.elapsed(proposed.proposed_at) < MAX_COMMIT_DELAY);
-        agreed_report(cx).is_none() && !may_commit_late && cx.now >= self.late_commit_until
+        committed_watchdog_report(cx).is_none() && !may_commit_late && cx.now >= self.late_commit_deadline
     }
 
-    /// Pets a watchdog that this daemon has not armed or does not want any more, as long as the report about it is
-    /// agreed.
+    /// Pets a watchdog that a previous daemon process armed, or that is no longer wanted. This continues while the
+    /// state has a report about that watchdog.
     fn pet_inherited_watchdog(&mut self, cx: &Context, out: &mut Output) {
         if matches!(self.watchdog, WatchdogState::Arming { .. }) || cx.is_boot_fenced() {
             return;
         }
-        let Some(node) = cx.own_node() else { return };
+        let Some(node) = cx.own_node_state() else { return };
         let Some(report) = &node.watchdog else { return };
         let Some(renewed_at) = self.renewed_at else { return };
         let until = renewed_at + report.timing.max_pet_duration();
@@ -306,7 +309,8 @@ impl Lease {
         }
         let lease_end = self.renewed_at.map_or(Duration::ZERO, |renewed_at| renewed_at + timing.max_pet_duration());
         if self.age_if_low(cx).is_some() && services.runs_nothing(cx) {
-            // An idle node may keep petting, but only from the time of this decision. If the core stalls, petting ends.
+            // A node without services keeps petting although its lease is expiring. It extends the deadline only from
+            // now, so petting still ends if the daemon stalls.
             return lease_end.max(cx.now + timing.max_pet_duration());
         }
         lease_end
@@ -326,49 +330,51 @@ impl Lease {
 
     /// Adopts new lease times from git. If they do not fit the device, the old ones stay.
     ///
-    /// A shorter petting time is used at once and reported afterwards. A longer one is used only after it is agreed. So
-    /// a node never pets for longer than the leader waits, whatever git says in between.
+    /// A shorter petting time is used at once and reported afterwards. A longer one is used only after its report is
+    /// committed. So a node never pets for longer than the leader waits, whatever git says in between.
     fn update_timing(&mut self, cx: &Context) {
-        let Some(current) = self.timing else { return };
-        let Some(next) = self.next_timing(cx) else { return };
-        let is_agreed = agreed_report(cx).is_some_and(|report| report.timing == next);
-        if next.max_pet_duration() <= current.max_pet_duration() || is_agreed {
-            self.timing = Some(next);
+        let Some(current_timing) = self.timing else { return };
+        let Some(next_timing) = self.next_timing(cx) else { return };
+        let is_committed = committed_watchdog_report(cx).is_some_and(|report| report.timing == next_timing);
+        if next_timing.max_pet_duration() <= current_timing.max_pet_duration() || is_committed {
+            self.timing = Some(next_timing);
         }
     }
 
-    /// The lease times that this node should use as soon as that is safe.
+    /// The lease times that this node should switch to. These are the times of the target commit if they fit the armed
+    /// watchdog, and otherwise the current times.
     fn next_timing(&self, cx: &Context) -> Option<LeaseTiming> {
         let target_timing = cx.state.lease_timing();
-        if let WatchdogState::Armed { facts, .. } = &self.watchdog
-            && target_timing.inequality(facts.timeout).holds()
+        if let WatchdogState::Armed { device_info, .. } = &self.watchdog
+            && target_timing.inequality(device_info.timeout).holds()
         {
             return Some(target_timing);
         }
         self.timing
     }
 
-    /// Proposes a report if the agreed one differs from the watchdog that this node has.
-    fn report_watchdog(&mut self, cx: &Context, wanted: Option<&DeviceId>, out: &mut Output) {
+    /// Proposes a new watchdog report, or its withdrawal, if the committed report no longer describes this node's
+    /// watchdog.
+    fn report_watchdog(&mut self, cx: &Context, wanted_device: Option<&DeviceId>, out: &mut Output) {
         if !cx.has_joined() {
             return;
         }
         let report = match &self.watchdog {
-            // Withdraw the report before the watchdog is closed or armed again. An agreed report must never depend on a
-            // watchdog that is not there.
-            WatchdogState::Armed { .. } if wanted.is_none() || self.needs_rearming(cx) => None,
-            WatchdogState::Armed { facts, .. } => {
-                self.next_timing(cx).map(|timing| WatchdogReport { facts: facts.clone(), timing })
+            // Withdraw the report before the watchdog is closed or armed again. The leader must never rely on a
+            // watchdog that is not armed.
+            WatchdogState::Armed { .. } if wanted_device.is_none() || self.needs_rearming(cx) => None,
+            WatchdogState::Armed { device_info, .. } => {
+                self.next_timing(cx).map(|timing| WatchdogReport { facts: device_info.clone(), timing })
             }
-            // The watchdog is not armed yet. One that an earlier daemon of this boot reported may still fire, so its
-            // report stays.
+            // This daemon has not armed the watchdog yet. But a previous daemon process may have, and then it can still
+            // fire. So leave the committed report as it is.
             WatchdogState::Arming { .. } => return,
-            WatchdogState::Off if wanted.is_some() => return,
+            WatchdogState::Off if wanted_device.is_some() => return,
             WatchdogState::Off | WatchdogState::Failed { .. } | WatchdogState::TimeoutMismatch { .. } => None,
         };
-        let agreed = agreed_report(cx);
-        self.proposed_report.take_if(|proposed| agreed == Some(&proposed.report));
-        if agreed == report.as_ref() {
+        let committed_report = committed_watchdog_report(cx);
+        self.proposed_report.take_if(|proposed| committed_report == Some(&proposed.report));
+        if committed_report == report.as_ref() {
             return;
         }
         let command = Command::Watchdog {
@@ -380,7 +386,7 @@ impl Lease {
             && let Some(report) = report
         {
             if self.proposed_report.is_some() {
-                self.late_commit_until = cx.now + MAX_COMMIT_DELAY;
+                self.late_commit_deadline = cx.now + MAX_COMMIT_DELAY;
             }
             self.proposed_report = Some(ProposedReport { report, proposed_at: cx.now });
         }
@@ -393,20 +399,21 @@ impl LocalServices<'_> {
         self.unstopped_claims(cx).is_empty() && self.ops.is_idle() && !self.may_run_unclaimed_services(cx)
     }
 
-    /// Claims of this node whose instances it has not yet stopped by itself.
+    /// This node's claims, except those whose instances it has already stopped.
     fn unstopped_claims<'a>(&self, cx: &'a Context) -> Vec<&'a Claim> {
-        let unstopped =
+        let unstopped_claims =
             cx.local_claims().filter(|(key, claim)| !self.isolation.is_stopped_locally(key, claim, self.ops));
-        unstopped.map(|(_, claim)| claim).collect()
+        unstopped_claims.map(|(_, claim)| claim).collect()
     }
 
-    /// Whether something may run here that the log does not know: somebody started it by hand, and it was not probed
-    /// yet, or the probe was not reported yet. When the lease is over, no other node waits for such a report.
+    /// Whether a service may run here without a claim, for example because somebody started it by hand. That is
+    /// possible for each resource that is not probed yet. Once the lease has expired, other nodes no longer wait for
+    /// these probes.
     ///
-    /// This is decided from the agreed probes, not from the steps that are left to do: if this node knows that it is
-    /// suspect, the plan has no steps for it.
+    /// This uses the committed probe results and not the planned steps, because the plan has no steps for a suspect
+    /// node.
     fn may_run_unclaimed_services(&self, cx: &Context) -> bool {
-        if !cx.own_node().is_some_and(NodeState::may_run_resources) || !cx.has_joined() {
+        if !cx.own_node_state().is_some_and(NodeState::may_run_resources) || !cx.has_joined() {
             return false;
         }
         cx.state.current_definitions.keys().any(|resource| {
@@ -417,7 +424,7 @@ impl LocalServices<'_> {
     }
 }
 
-/// Why the armed watchdog must reset this machine. None: it need not.
+/// Why this node must let its armed watchdog reset the machine. Returns `None` if there is no such reason.
 fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause> {
     if cx.is_boot_fenced() {
         return Some(ResetCause::BootFenced);
@@ -425,9 +432,9 @@ fn reset_cause(cx: &Context, services: &LocalServices<'_>) -> Option<ResetCause>
     if cx.is_isolated() && services.unstopped_claims(cx).into_iter().any(|claim| fences_on_quorum_loss(cx, claim)) {
         return Some(ResetCause::QuorumLost);
     }
-    // No other node can fence this one, because it has only its watchdog. This also holds for a leader, which always
-    // hears itself.
-    let is_suspect = cx.own_node().is_some_and(|node| node.membership == Membership::Suspect);
+    // Fencing of this node is requested, but its watchdog is its only fencing device, so it must reset itself. This
+    // also applies to a leader, which never misses its own heartbeats.
+    let is_suspect = cx.own_node_state().is_some_and(|node| node.membership == Membership::Suspect);
     if is_suspect && cx.state.fence_request_reason(cx.node()).is_some() {
         return Some(ResetCause::FenceRequested);
     }
@@ -439,12 +446,13 @@ fn fences_on_quorum_loss(cx: &Context, claim: &Claim) -> bool {
     definition.is_some_and(|definition| definition.resource.quorum_loss == QuorumLoss::Fence)
 }
 
-/// The agreed report about this node's watchdog. As long as there is one, a leader may prove this node off by time.
-fn agreed_report(cx: &Context) -> Option<&WatchdogReport> {
+/// The committed report about this node's watchdog. While there is one, the leader may treat the expiry of this node's
+/// lease as evidence that it is off.
+fn committed_watchdog_report(cx: &Context) -> Option<&WatchdogReport> {
     if planted(Planted::MaintenanceElapses) && cx.state.is_node_in_maintenance(cx.node()) {
         return None;
     }
-    cx.own_node()?.watchdog.as_ref()
+    cx.own_node_state()?.watchdog.as_ref()
 }
 
 /// The watchdog that this node should have armed.

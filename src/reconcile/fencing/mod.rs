@@ -1,4 +1,4 @@
-//! What a node does to prove that a boot is off, and when its own boot is the one in doubt.
+//! Fencing from both sides: how a node proves that another node is off, and what it does when it may be fenced itself.
 
 pub(crate) mod device_checks;
 pub(crate) mod early_power_check;

@@ -1,8 +1,8 @@
-//! Boots that are over because their node has a new one.
+//! Detects that a boot has ended because its node has rebooted.
 //!
 //! Input: the state, and which boots are heard. Output: the old boots for which the leader proposes `Rebooted`. That
-//! command ends the claims of the old boot, so that the new one may join. If it cannot be proposed because two machines
-//! have the same identity, there is a message for people.
+//! command ends the claims of the old boot, so that the new one may join. If two machines have the same identity, both
+//! boots stay alive, and `hafen status` shows a problem instead.
 //!
 //! Invariants:
 //! - a boot is not over if it was heard within `suspectAfter`, by this node or by a voter that reports it;
@@ -13,45 +13,44 @@
 //! Deliberately absent: an old boot that is alive but cut off from all voters. It must be fenced.
 
 use crate::context::Context;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use hafen_model::{BootId, NodeId};
 use hafen_state::{Membership, NodeState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a daemon listens before it decides that a boot is not heard. These are five heartbeats of the default
-/// profile. A machine that is alive and has a network is heard within this time. A cold start of the cluster waits for
-/// it.
+/// How long a daemon listens before it decides that a boot is not heard. This is five heartbeat intervals by default,
+/// so a live machine with a working network is heard within this time. It delays a cold start of the cluster.
 const MIN_LISTEN_TIME: Duration = Duration::from_millis(500);
 
-/// Old boots that are no longer heard, of nodes that have a new boot.
+/// For each node that has rebooted: its previous boot, if that boot sends no heartbeats any more.
 pub(crate) fn superseded_boots(cx: &Context) -> BTreeMap<NodeId, BootId> {
-    let mut superseded = BTreeMap::new();
+    let mut superseded_boots = BTreeMap::new();
     if cx.is_in_stall_grace() || cx.elapsed(cx.started_at) < MIN_LISTEN_TIME {
-        return superseded;
+        return superseded_boots;
     }
     for (name, node) in &cx.state.nodes {
-        let old_boot_counts = match node.membership {
+        let needs_reboot_evidence = match node.membership {
             Membership::Online | Membership::Joining | Membership::Suspect => true,
             Membership::Left => cx.state.claims_on(name).next().is_some(),
             Membership::Fenced => false,
         };
-        if old_boot_counts && has_newer_boot(cx, name, node) && !is_boot_heard(cx, name, &node.incarnation.boot) {
-            superseded.insert(name.clone(), node.incarnation.boot.clone());
+        if needs_reboot_evidence && has_newer_boot(cx, name, node) && !is_boot_heard(cx, name, &node.incarnation.boot) {
+            superseded_boots.insert(name.clone(), node.incarnation.boot.clone());
         }
     }
-    superseded
+    superseded_boots
 }
 
-/// The peers of which two boots are heard at the same time.
-pub(crate) fn duplicate_identities(cx: &Context) -> Vec<Problem> {
-    let within = (cx.suspect_after() / 2).max(MIN_LISTEN_TIME);
+/// One problem for each peer from which two different boots send heartbeats at the same time.
+pub(crate) fn duplicate_identities(cx: &Context) -> Vec<LocalProblem> {
+    let max_silence = (cx.suspect_after() / 2).max(MIN_LISTEN_TIME);
     let mut problems = Vec::new();
     for (name, contact) in &cx.contacts.peers {
-        if contact.age <= within
-            && let Some((other_boot, _)) = contact.other_boots.iter().find(|(_, age)| **age <= within)
+        if contact.age <= max_silence
+            && let Some((other_boot, _)) = contact.other_boots.iter().find(|(_, age)| **age <= max_silence)
         {
-            problems.push(Problem::DuplicateIdentity {
+            problems.push(LocalProblem::DuplicateIdentity {
                 node: name.clone(),
                 boot: contact.boot.clone(),
                 other_boot: other_boot.clone(),
@@ -62,8 +61,8 @@ pub(crate) fn duplicate_identities(cx: &Context) -> Vec<Problem> {
 }
 
 /// Whether a node has a newer boot than the one in the state. The newer boot must have answered a heartbeat that was
-/// sent after the old one had joined. Other heartbeats prove nothing: they may be recorded or delayed. They may also
-/// come from a boot that existed for a moment before the old one and never joined.
+/// sent after the old one had joined. Heartbeats without such an echo prove nothing: they may be replayed or delayed.
+/// They may also come from a boot that existed for a moment before the old one and never joined.
 fn has_newer_boot(cx: &Context, name: &NodeId, node: &NodeState) -> bool {
     if name == cx.node() {
         return is_new_boot(node, &cx.incarnation().boot);
@@ -82,7 +81,11 @@ fn is_new_boot(node: &NodeState, boot: &BootId) -> bool {
 
 /// Whether this boot was heard recently, by this node or by a voter that reports it.
 fn is_boot_heard(cx: &Context, name: &NodeId, boot: &BootId) -> bool {
-    let within = cx.suspect_after();
-    cx.contacts.hears_boot(name, boot, within)
-        || cx.leadership.voters.iter().any(|voter| cx.contacts.reports_hearing(voter, name, boot, within) == Some(true))
+    let max_silence = cx.suspect_after();
+    cx.contacts.hears_boot(name, boot, max_silence)
+        || cx
+            .leadership
+            .voters
+            .iter()
+            .any(|voter| cx.contacts.reports_hearing(voter, name, boot, max_silence) == Some(true))
 }

@@ -1,4 +1,4 @@
-//! What an action of an agent does with the files of its resource.
+//! Decides what an agent's action does with the configuration files of its resource.
 
 use crate::context::Context;
 use hafen_model::{ActionFiles, ActionKind, AgentRef, InstanceDefinition, Role};
@@ -7,7 +7,8 @@ use hafen_state::{ClaimKey, Phase, State};
 /// A start this soon after a failure counts as the recovery from that failure.
 const RECOVERY_WINDOW_MS: u64 = 60_000;
 
-/// The files for an action that begins now. None: the action does not touch files.
+/// What an action that begins now must do with the file set of its resource. Returns `None` if the action does not
+/// touch files.
 pub(crate) fn files_for_action(
     cx: &Context,
     key: &ClaimKey,
@@ -17,14 +18,14 @@ pub(crate) fn files_for_action(
     let state = &cx.state;
     let resource = &key.instance.resource;
     let spec = state.spec()?;
-    let set = spec.files.of_resource(resource)?;
+    let file_set = spec.files.of_resource(resource)?;
     let claim = cx.own_claim(key)?;
     let role = match kind {
-        ActionKind::Start => set.roles()[0],
+        ActionKind::Start => file_set.roles()[0],
         ActionKind::Promote => Role::Promoted,
         ActionKind::Demote => Role::Unpromoted,
-        // Only the files have changed if the reload is to the definition that the claim already has.
-        ActionKind::Reload if set.on_change.is_in_place() && state.reloads.get(key) == Some(&claim.definition) => {
+        // This reload keeps the claim's definition, so its purpose is to load changed files.
+        ActionKind::Reload if file_set.on_change.is_in_place() && state.reloads.get(key) == Some(&claim.definition) => {
             claim.role
         }
         ActionKind::Reload
@@ -37,16 +38,16 @@ pub(crate) fn files_for_action(
     };
     let mut files = ActionFiles { just_failed: has_just_failed(state, key), role, on_change: None, rejoin: None };
     // A systemd unit has no promote or demote of its own. It changes its role by reading the files for that role.
-    let is_unit = matches!(definition.resource.agent, AgentRef::Systemd { .. });
+    let is_systemd_unit = matches!(definition.resource.agent, AgentRef::Systemd { .. });
     let changes_role = matches!(kind, ActionKind::Promote | ActionKind::Demote);
-    if kind == ActionKind::Reload || (is_unit && changes_role) {
-        files.on_change = Some(set.on_change.clone());
+    if kind == ActionKind::Reload || (is_systemd_unit && changes_role) {
+        files.on_change = Some(file_set.on_change.clone());
     }
     if claim.phase == Phase::Starting
-        && state.needs_rejoin(set, resource, &key.node)
+        && state.needs_rejoin(file_set, resource, &key.node)
         && !state.has_diverged(spec, resource, &key.node)
     {
-        files.rejoin = set.rejoin.clone();
+        files.rejoin = file_set.rejoin.clone();
     }
     Some(files)
 }

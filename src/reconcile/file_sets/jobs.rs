@@ -9,16 +9,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the result of a job depends on.
+/// The inputs of a job on a file set. If one of them changes, the job's result is outdated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct JobInputs {
-    /// The stamp of the set in the target. The default digest means that the set must be removed.
+    /// The digest of everything in the target commit that the file set depends on. The default digest means that the
+    /// file set must be removed from this node.
     pub stamp: Digest,
-    /// What the service that reads the set is doing on this node.
+    /// What the service that reads the file set is doing on this node.
     pub activity: ServiceActivity,
-    /// The claim of that service.
+    /// This node's claim on the service that reads the file set.
     claim: Option<ClaimVersion>,
-    /// Whether the service on some node has refused the files with this stamp. Only set while the service is idle here.
+    /// Whether the service has rejected this version of the files on some node. Only set while the service does not run
+    /// here.
     pub is_refused_somewhere: bool,
 }
 
@@ -33,7 +35,8 @@ pub(super) struct StartedJob {
     pub inputs: JobInputs,
     pub state_index: LogIndex,
     pub started_at: Duration,
-    /// Where the services ran when the job began. After it has ended: when they were last compared.
+    /// Where the services ran when the job began. After the job has ended, this is updated at each check for moved
+    /// services.
     pub placements: Arc<ServicePlacements>,
     /// The claims on this node when the job began.
     pub claim_epochs: BTreeMap<ResourceId, Epoch>,
@@ -44,49 +47,50 @@ pub(super) struct FinishedJob {
     pub started: StartedJob,
     pub result: FileJobResult,
     pub next_check_at: Duration,
-    /// When a service that the files name first moved after the job.
+    /// When a service that the templates refer to first moved after this job. None: no such service has moved.
     pub moved_at: Option<Duration>,
 }
 
 impl JobInputs {
-    /// The inputs of a job that would begin now. None: the set must be left alone.
+    /// The inputs of a job that would begin now. Returns `None` if the file set must not be touched now.
     pub fn current(cx: &Context, id: &FileSetId) -> Option<Self> {
         let spec = cx.state.spec()?;
         if cx.is_isolated() || cx.state.are_files_unmanaged(spec, id, cx.node()) {
             return None;
         }
         let claim = cx.state.claim_using_files(id, cx.node()).map(|(_, claim)| claim);
-        let set = spec.files.sets.get(id);
-        // None: the target does not want the set on this node.
-        let stamp = set.filter(|set| set.eligible_nodes.contains_key(cx.node())).map(|set| set.stamp);
-        if stamp.is_none() && claim.is_some() {
+        let file_set = spec.files.sets.get(id);
+        // The digest of the wanted version. It is `None` if the target commit does not want the file set on this node.
+        let wanted_digest =
+            file_set.filter(|file_set| file_set.eligible_nodes.contains_key(cx.node())).map(|file_set| file_set.stamp);
+        if wanted_digest.is_none() && claim.is_some() {
             // The service needs its files for its stop.
             return None;
         }
-        let activity = if set.is_some_and(|set| is_about_to_stop(cx, id, set)) {
+        let activity = if file_set.is_some_and(|file_set| is_about_to_stop(cx, id, file_set)) {
             ServiceActivity::Busy
         } else if let Some(claim) = claim {
             claim_activity(claim)
-        } else if stamp.is_some() && awaits_probe(cx, id) {
+        } else if wanted_digest.is_some() && awaits_probe(cx, id) {
             ServiceActivity::Unknown
         } else {
             ServiceActivity::Idle
         };
         Some(Self {
-            stamp: stamp.unwrap_or_default(),
+            stamp: wanted_digest.unwrap_or_default(),
             activity,
             claim: claim.map(|claim| ClaimVersion { epoch: claim.epoch, changed_at: claim.changed_at }),
             is_refused_somewhere: activity == ServiceActivity::Idle
-                && stamp.is_some_and(|stamp| is_refused_somewhere(cx, id, stamp)),
+                && wanted_digest.is_some_and(|wanted_digest| is_refused_somewhere(cx, id, wanted_digest)),
         })
     }
 }
 
 impl FinishedJob {
-    /// Whether the result of this job, which had the current stamp, still counts. `record` is this node's agreed
-    /// report.
+    /// Whether the result of this job is still valid. The caller has checked that the job was for the wanted version of
+    /// the files. `record` is this node's committed report about the file set.
     pub fn is_valid(&self, cx: &Context, current: &JobInputs, record: Option<&FileReportRecord>) -> bool {
-        if self.has_awaited_claim_ended(cx) {
+        if self.has_blocking_claim_ended(cx) {
             return false;
         }
         // While the service is busy, another job could do no more than this one did.
@@ -96,7 +100,7 @@ impl FinishedJob {
         self.started.inputs == *current && record.is_none_or(|record| record.since <= self.started.state_index)
     }
 
-    /// The report of this job, unless the state already has it.
+    /// The report about this job's result. Returns `None` if an equal report is already committed.
     pub fn changed_report(
         &self,
         cx: &Context,
@@ -121,20 +125,23 @@ impl FinishedJob {
         })
     }
 
-    /// Whether this job left files in place for a claim that has ended since.
-    pub fn has_awaited_claim_ended(&self, cx: &Context) -> bool {
+    /// Whether this job had to keep old files for a running service, and that service's claim has ended since.
+    pub fn has_blocking_claim_ended(&self, cx: &Context) -> bool {
         let Some(service) = &self.result.awaits_stop_of else { return false };
         let epoch = cx.state.claim_on(service, cx.node()).map(|claim| claim.epoch);
         epoch != self.started.claim_epochs.get(service).copied()
     }
 
-    /// Whether a service that the templates name has another placement now.
+    /// Whether a service that the templates refer to has moved since `started.placements` was recorded.
     pub fn has_dependency_moved(&self, placements: &ServicePlacements) -> bool {
-        let previous = &self.started.placements;
-        self.result.placement_dependencies.iter().any(|service| previous.get(service) != placements.get(service))
+        let previous_placements = &self.started.placements;
+        self.result
+            .placement_dependencies
+            .iter()
+            .any(|service| previous_placements.get(service) != placements.get(service))
     }
 
-    /// Whether the installed files are known not to be the wanted ones yet.
+    /// Whether it is known that the installed files still need an update.
     pub fn is_outdated(&self) -> bool {
         let awaits_first_files = !self.result.has_files && matches!(self.result.status, FileStatus::Waiting(_));
         self.moved_at.is_some() || self.result.awaits_stop_of.is_some() || awaits_first_files
@@ -149,19 +156,20 @@ fn claim_activity(claim: &Claim) -> ServiceActivity {
     }
 }
 
-/// Whether a set belongs to a resource that this boot has not probed yet.
+/// Whether a file set belongs to a resource that this boot has not probed yet.
 fn awaits_probe(cx: &Context, id: &FileSetId) -> bool {
     let Some(resource) = id.resource() else { return false };
     let key = ProbeKey { resource: resource.clone(), node: cx.node().clone() };
     cx.state.probes.get(&key).is_none_or(|probe| probe.incarnation.boot != cx.incarnation().boot)
 }
 
-/// Whether the service that reads a set must stop here, and a job would change the set in place before that.
-fn is_about_to_stop(cx: &Context, id: &FileSetId, set: &FileSet) -> bool {
+/// Whether the service that reads a file set is about to be stopped on this node, and a job would change its files
+/// before that stop.
+fn is_about_to_stop(cx: &Context, id: &FileSetId, file_set: &FileSet) -> bool {
     let service = match id.resource() {
-        Some(resource) if set.on_change == OnChange::Ignore => Some(resource),
+        Some(resource) if file_set.on_change == OnChange::Ignore => Some(resource),
         Some(_) => None,
-        None => set.service.as_ref(),
+        None => file_set.service.as_ref(),
     };
     let Some(service) = service else { return false };
     if !cx.is_claimed_here(service) {
@@ -172,9 +180,9 @@ fn is_about_to_stop(cx: &Context, id: &FileSetId, set: &FileSet) -> bool {
     })
 }
 
-fn is_refused_somewhere(cx: &Context, id: &FileSetId, stamp: Digest) -> bool {
+fn is_refused_somewhere(cx: &Context, id: &FileSetId, files_digest: Digest) -> bool {
     let Some(records) = cx.state.file_reports.get(id) else { return false };
     records
         .values()
-        .any(|record| record.report.stamp == stamp && matches!(record.report.status, FileStatus::Refused(_)))
+        .any(|record| record.report.stamp == files_digest && matches!(record.report.status, FileStatus::Refused(_)))
 }

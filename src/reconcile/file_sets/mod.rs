@@ -1,11 +1,13 @@
 //! Which file set this node works on next, and what it reports about its file sets.
 //!
-//! One job runs at a time. A set is checked when its stamp or its claim changes, or when a service moves that its
-//! templates name. It is also checked periodically, to find renewed secrets and files that were edited by hand.
+//! A job checks one file set and updates its files. One job runs at a time. A file set is checked when its digest in
+//! the target commit (`FileSet::stamp`) changes, when the claim of its service changes, or when a service moves that
+//! its templates refer to. It is also checked periodically, to find renewed secrets and files that were edited by hand.
 //!
 //! Invariants:
 //! - a job never runs together with an action that writes the same files;
-//! - nothing is probed or started before its files, and those of the node, were checked for the current target;
+//! - nothing is probed or started before its files, and those of the node's Files documents, were checked for the
+//!   current target;
 //! - the files that a service needs for its stop stay until its claim has ended.
 
 mod actions;
@@ -27,46 +29,51 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The shortest pause between two periodic checks of a set.
+/// The minimum interval between two periodic checks of a file set.
 const MIN_CHECK_INTERVAL: Duration = Duration::from_secs(10);
-/// The pause grows with the number of sets, so that an idle node checks at most five sets in a second.
-const CHECK_INTERVAL_PER_SET: Duration = Duration::from_millis(200);
-/// The pause is at least this many times as long as the last check took.
+/// The interval of periodic checks grows by this much for each file set, so that an idle node checks at most five file
+/// sets in a second.
+const CHECK_INTERVAL_PER_FILE_SET: Duration = Duration::from_millis(200);
+/// The interval of a file set's periodic checks is at least this many times the duration of its last check.
 const IDLE_TO_WORK_RATIO: u32 = 10;
-/// After a service has moved, the files that name it are rendered again once it has not moved for this long.
+/// Files whose templates refer to a moved service are rendered again once the service has stayed in place for this
+/// long.
 const MOVE_DEBOUNCE: Duration = Duration::from_secs(1);
-/// If the service keeps moving, they are rendered this long after its first move.
+/// If a service keeps moving, the files that refer to it are rendered anyway this long after its first move.
 const MAX_MOVE_DEBOUNCE: Duration = Duration::from_secs(5);
-/// The `onChange` commands of all nodes are spread over this time, so that they do not contact a new primary at once.
+/// After a service has moved, the nodes run their `onChange` commands spread over this time. So they do not all contact
+/// a new primary at the same moment.
 const RERENDER_SPREAD: Duration = Duration::from_secs(5);
-/// A service must stay up this long with new files. Many start well, and exit when they have read them.
+/// How long a service must stay up after it has loaded new files before they count as good. Many services start
+/// successfully and exit only when they have read their configuration.
 const TRIAL_DURATION: Duration = Duration::from_secs(3);
-/// While many sets wait for their first check, reports are collected for this long, because each entry of the log costs
-/// every node a plan.
+/// While many file sets wait for their first check, their reports are batched for this long. Each log entry makes every
+/// node run the planner again.
 const REPORT_BATCH_WINDOW: Duration = Duration::from_millis(500);
-/// Fewer waiting sets than this are checked in a moment, so their reports are not collected.
-const MIN_SETS_TO_BATCH: usize = 16;
-/// The longest text in a report.
+/// Reports are batched only while at least this many file sets wait for their first check. Fewer are checked in a
+/// moment.
+const MIN_FILE_SETS_TO_BATCH: usize = 16;
+/// The maximum length of a note or an error message in the report about a file set.
 const MAX_REPORT_CHARS: usize = 600;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FileSetScheduler {
-    /// The sets that are on this node or belong here, each with its last job.
+    /// The file sets that are installed on this node or should be, each with its last finished job.
     last_jobs: BTreeMap<FileSetId, Option<FinishedJob>>,
     running_job: Option<(FileSetId, StartedJob)>,
-    /// The state from which `placements` and the keys of `last_jobs` were last updated.
+    /// The log index of the state from which `placements` and the keys of `last_jobs` were last updated.
     state_index: LogIndex,
     placements: Arc<ServicePlacements>,
     /// When reports were last proposed.
     reported_at: Duration,
 }
 
-/// What the sets of this node need in one step.
+/// The reports and jobs that the file sets of this node need now.
 #[derive(Default)]
 struct PendingWork {
     reports: Vec<NodeFileReport>,
-    /// Sets that are gone from both this node and the state.
-    removed_sets: Vec<FileSetId>,
+    /// The file sets that were removed from this node and have no report in the state any more.
+    removed_file_sets: Vec<FileSetId>,
     due_jobs: Vec<DueJob>,
 }
 
@@ -80,17 +87,18 @@ struct DueJob {
 /// The due job with the lowest rank runs first. The fields are compared in this order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct JobRank {
-    /// Whether the set was already checked with its current stamp. Probes and starts wait for those that were not.
+    /// Whether the file set was already checked in the version that the target commit wants. Probes and starts wait for
+    /// unchecked file sets, so those go first.
     was_checked: bool,
-    /// When the periodic check became due. None: the inputs have changed since the last job.
+    /// When the periodic check became due. None: the job is due because its inputs have changed.
     due_at: Option<Duration>,
-    /// Whether the set belongs to a service that is not placed on this node.
-    is_standby: bool,
+    /// Whether the file set belongs to a service that is not placed on this node.
+    is_placed_elsewhere: bool,
 }
 
 impl FileSetScheduler {
-    /// Adds sets that this node must check, unless they are known.
-    pub fn add_sets<'a>(&mut self, ids: impl IntoIterator<Item = &'a FileSetId>) {
+    /// Adds file sets that this node must check, unless they are already tracked.
+    pub fn add_file_sets<'a>(&mut self, ids: impl IntoIterator<Item = &'a FileSetId>) {
         for id in ids {
             if !self.last_jobs.contains_key(id) {
                 self.last_jobs.insert(id.clone(), None);
@@ -104,26 +112,29 @@ impl FileSetScheduler {
         if let FileStatus::Unfit(reason) | FileStatus::Refused(reason) = &mut result.status {
             truncate_for_report(reason);
         }
-        let pause = if result.status == FileStatus::OnTrial {
+        let next_check_delay = if result.status == FileStatus::OnTrial {
             TRIAL_DURATION
         } else {
             self.check_interval(now - started.started_at)
         };
-        self.last_jobs.insert(id, Some(FinishedJob { started, result, next_check_at: now + pause, moved_at: None }));
+        self.last_jobs
+            .insert(id, Some(FinishedJob { started, result, next_check_at: now + next_check_delay, moved_at: None }));
     }
 
-    /// The pause until the next periodic check of a set whose last job took this long.
+    /// The interval until the next periodic check of a file set whose last job took `job_duration`.
     fn check_interval(&self, job_duration: Duration) -> Duration {
-        let interval_for_all_sets = CHECK_INTERVAL_PER_SET * self.last_jobs.len() as u32;
+        let interval_for_all_sets = CHECK_INTERVAL_PER_FILE_SET * self.last_jobs.len() as u32;
         MIN_CHECK_INTERVAL.max(interval_for_all_sets).max(job_duration * IDLE_TO_WORK_RATIO)
     }
 
-    /// When the next check is due. Checks that are already due wait for something else, and that event begins them.
+    /// When the next check of a file set is due. Overdue checks are left out: they wait for an event, such as the end
+    /// of the running job, and need no timer.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         self.last_jobs.values().flatten().map(|job| job.next_check_at).filter(|due| *due > now).min()
     }
 
-    /// Adds the sets of a new state, and reschedules the sets that name a service that has moved.
+    /// Tracks the file sets of the newest state, and reschedules those whose templates refer to a service that has
+    /// moved.
     pub fn update(&mut self, cx: &Context) {
         let Some(spec) = cx.state.spec() else { return };
         if spec.files.is_empty() && cx.state.file_reports.is_empty() {
@@ -131,42 +142,43 @@ impl FileSetScheduler {
         }
         if self.state_index != cx.state.index {
             self.state_index = cx.state.index;
-            self.add_sets_of_state(cx, spec);
+            self.add_file_sets_from_state(cx, spec);
             self.placements = Arc::new(cx.state.resource_placements());
         }
         for (id, last_job) in &mut self.last_jobs {
             let Some(job) = last_job else { continue };
             let has_moved = job.has_dependency_moved(&self.placements);
             job.started.placements = Arc::clone(&self.placements);
-            if has_moved && let Some(set) = spec.files.sets.get(id) {
+            if has_moved && let Some(file_set) = spec.files.sets.get(id) {
                 let first_move_at = *job.moved_at.get_or_insert(cx.now);
-                job.next_check_at = rerender_time(cx, id, set, first_move_at);
+                job.next_check_at = rerender_time(cx, id, file_set, first_move_at);
             }
         }
     }
 
-    /// Adds the sets that the target wants on this node, and those that this node has reported.
-    fn add_sets_of_state(&mut self, cx: &Context, spec: &Spec) {
-        for (id, set) in &spec.files.sets {
-            if set.eligible_nodes.contains_key(cx.node()) {
-                self.add_sets([id]);
+    /// Adds the file sets that the target commit wants on this node, and those for which the state has a report of this
+    /// node.
+    fn add_file_sets_from_state(&mut self, cx: &Context, spec: &Spec) {
+        for (id, file_set) in &spec.files.sets {
+            if file_set.eligible_nodes.contains_key(cx.node()) {
+                self.add_file_sets([id]);
             }
         }
         for (id, reports) in &cx.state.file_reports {
             if reports.contains_key(cx.node()) {
-                self.add_sets([id]);
+                self.add_file_sets([id]);
             }
         }
     }
 
-    /// Reports what has changed, and begins the most urgent job.
+    /// Proposes the reports of file sets whose status has changed, and starts the most urgent job.
     pub fn run(&mut self, cx: &Context, ops: &ClaimOps, out: &mut Output) {
         let work = self.pending_work(cx, ops, &out.proposals);
-        for id in &work.removed_sets {
+        for id in &work.removed_file_sets {
             self.last_jobs.remove(id);
         }
         let unchecked_count = work.due_jobs.iter().filter(|job| !job.rank.was_checked).count();
-        if unchecked_count < MIN_SETS_TO_BATCH || cx.now >= self.reported_at + REPORT_BATCH_WINDOW {
+        if unchecked_count < MIN_FILE_SETS_TO_BATCH || cx.now >= self.reported_at + REPORT_BATCH_WINDOW {
             self.reported_at = cx.now;
             for report in work.reports {
                 out.propose_once(ProposalTag::FileReport(report.set.clone()), Command::Fits(report));
@@ -183,17 +195,17 @@ impl FileSetScheduler {
         let mut work = PendingWork::default();
         for (id, last_job) in &self.last_jobs {
             let Some(inputs) = JobInputs::current(cx, id) else { continue };
-            let record = cx.state.file_report_record(id, cx.node());
-            let job_with_stamp = last_job.as_ref().filter(|job| job.started.inputs.stamp == inputs.stamp);
-            let valid_job = job_with_stamp.filter(|job| job.is_valid(cx, &inputs, record));
+            let report_record = cx.state.file_report_record(id, cx.node());
+            let job_for_current_version = last_job.as_ref().filter(|job| job.started.inputs.stamp == inputs.stamp);
+            let valid_job = job_for_current_version.filter(|job| job.is_valid(cx, &inputs, report_record));
             if let Some(job) = valid_job
                 && inputs.activity != ServiceActivity::Busy
             {
-                if record.is_none() && job.result.status == FileStatus::Removed {
-                    work.removed_sets.push(id.clone());
+                if report_record.is_none() && job.result.status == FileStatus::Removed {
+                    work.removed_file_sets.push(id.clone());
                     continue;
                 }
-                work.reports.extend(job.changed_report(cx, id, record));
+                work.reports.extend(job.changed_report(cx, id, report_record));
             }
             let due_at = valid_job.map(|job| job.next_check_at);
             if due_at.is_some_and(|due_at| due_at > cx.now) || has_operation_under_way(cx, id, ops, proposals) {
@@ -202,15 +214,19 @@ impl FileSetScheduler {
             work.due_jobs.push(DueJob {
                 set: id.clone(),
                 inputs,
-                kind: job_kind(record, valid_job, &inputs),
-                rank: JobRank { was_checked: job_with_stamp.is_some(), due_at, is_standby: self.is_standby(cx, id) },
+                kind: job_kind(report_record, valid_job, &inputs),
+                rank: JobRank {
+                    was_checked: job_for_current_version.is_some(),
+                    due_at,
+                    is_placed_elsewhere: self.is_placed_elsewhere(cx, id),
+                },
             });
         }
         work
     }
 
-    /// Whether a set belongs to a service that is not placed on this node.
-    fn is_standby(&self, cx: &Context, id: &FileSetId) -> bool {
+    /// Whether a file set belongs to a service that is not placed on this node.
+    fn is_placed_elsewhere(&self, cx: &Context, id: &FileSetId) -> bool {
         let Some(resource) = id.resource() else { return false };
         self.placements.get(resource).is_none_or(|placement| !placement.nodes.contains(cx.node()))
     }
@@ -245,39 +261,40 @@ impl FileSetScheduler {
         matches!(job.result.status, FileStatus::Unfit(_)) || !job.result.has_files
     }
 
-    /// Whether a step on a resource must wait for files.
-    pub fn holds_back(&self, cx: &Context, step: &StepKind, resource: &ResourceId) -> bool {
+    /// Whether a planned step on a resource must wait until its configuration files are checked or written.
+    pub fn must_wait_for_files(&self, cx: &Context, step: &StepKind, resource: &ResourceId) -> bool {
         if self.last_jobs.is_empty() {
             return false;
         }
-        let own_set = FileSetId::from(resource);
+        let resource_file_set = FileSetId::from(resource);
         match step {
-            StepKind::Probe | StepKind::MigrateFrom => self.has_unchecked_files(cx, &own_set),
+            StepKind::Probe | StepKind::MigrateFrom => self.has_unchecked_files(cx, &resource_file_set),
             StepKind::Start => {
-                self.is_job_running(&own_set)
-                    || self.has_unchecked_files(cx, &own_set)
-                    || self.has_outdated_files(cx, &own_set)
+                self.is_job_running(&resource_file_set)
+                    || self.has_unchecked_files(cx, &resource_file_set)
+                    || self.has_outdated_files(cx, &resource_file_set)
                     || self.lacks_files_of_document(cx, resource)
             }
-            StepKind::Promote | StepKind::Demote | StepKind::Reload => self.is_job_running(&own_set),
+            StepKind::Promote | StepKind::Demote | StepKind::Reload => self.is_job_running(&resource_file_set),
             StepKind::Stop | StepKind::MigrateTo | StepKind::Fence { .. } | StepKind::Notify { .. } => false,
         }
     }
 
-    /// Whether the set of a resource, or any set of the node itself, must be checked before the resource is used.
-    fn has_unchecked_files(&self, cx: &Context, own_set: &FileSetId) -> bool {
-        // The sets of the node sort before those of resources.
-        let node_sets = self.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
-        let mut sets = node_sets.chain(self.last_jobs.get_key_value(own_set));
+    /// Whether a resource must wait for the check of its own file set, or of any file set from a Files document.
+    fn has_unchecked_files(&self, cx: &Context, resource_file_set: &FileSetId) -> bool {
+        // File sets of Files documents sort before those of resources.
+        let document_file_sets = self.last_jobs.iter().take_while(|(id, _)| id.resource().is_none());
+        let mut sets = document_file_sets.chain(self.last_jobs.get_key_value(resource_file_set));
         sets.any(|(id, last_job)| needs_check(cx, id, last_job.as_ref()))
     }
 
-    /// Whether a later job will bring the files of a set up to date.
+    /// Whether the installed files of a file set are outdated, and a later job will update them.
     fn has_outdated_files(&self, cx: &Context, id: &FileSetId) -> bool {
         self.last_job(id).is_some_and(FinishedJob::is_outdated) && JobInputs::current(cx, id).is_some()
     }
 
-    /// Whether a Files document for this resource has never been usable here. It would start with other files.
+    /// Whether the files of a Files document that names this resource could never be installed on this node. The
+    /// resource must not start then, because it would read the wrong files.
     fn lacks_files_of_document(&self, cx: &Context, resource: &ResourceId) -> bool {
         let Some(spec) = cx.state.spec() else { return false };
         for id in spec.files.read_by(resource) {
@@ -301,43 +318,43 @@ impl FileSetScheduler {
     }
 }
 
-/// When a set is rendered again after a service that it names has moved.
-fn rerender_time(cx: &Context, id: &FileSetId, set: &FileSet, first_move_at: Duration) -> Duration {
-    let debounced = (cx.now + MOVE_DEBOUNCE).min(first_move_at + MAX_MOVE_DEBOUNCE);
+/// When to render a file set again, after a service that its templates refer to has moved.
+fn rerender_time(cx: &Context, id: &FileSetId, file_set: &FileSet, first_move_at: Duration) -> Duration {
+    let debounced_until = (cx.now + MOVE_DEBOUNCE).min(first_move_at + MAX_MOVE_DEBOUNCE);
     if id.resource().is_some() {
         let is_running = cx.state.claim_using_files(id, cx.node()).is_some_and(|(_, claim)| claim.is_running());
-        // A service that does not run here is not disturbed, and its start waits for these files.
-        return if is_running { debounced } else { cx.now };
+        // Render at once if the service does not run here: that disturbs nothing, and its start waits for these files.
+        return if is_running { debounced_until } else { cx.now };
     }
-    if set.on_change == OnChange::Ignore {
-        return debounced;
+    if file_set.on_change == OnChange::Ignore {
+        return debounced_until;
     }
-    let node_position = set.eligible_nodes.keys().position(|node| node == cx.node()).unwrap_or(0);
-    debounced + RERENDER_SPREAD * node_position as u32 / set.eligible_nodes.len().max(1) as u32
+    let node_position = file_set.eligible_nodes.keys().position(|node| node == cx.node()).unwrap_or(0);
+    debounced_until + RERENDER_SPREAD * node_position as u32 / file_set.eligible_nodes.len().max(1) as u32
 }
 
-/// Whether a set must be checked before a service may be probed or started with it.
+/// Whether a file set must be checked before a service may be probed or started with it.
 fn needs_check(cx: &Context, id: &FileSetId, last_job: Option<&FinishedJob>) -> bool {
     let Some(inputs) = JobInputs::current(cx, id) else { return false };
     let Some(job) = last_job else { return true };
-    if job.started.inputs.stamp != inputs.stamp || job.has_awaited_claim_ended(cx) {
+    if job.started.inputs.stamp != inputs.stamp || job.has_blocking_claim_ended(cx) {
         return true;
     }
-    // The last job left a set of the node alone because its service was busy.
+    // The last job skipped the files of a Files document because their service was busy, and it no longer is.
     id.resource().is_none()
         && job.started.inputs.activity == ServiceActivity::Busy
         && inputs.activity != ServiceActivity::Busy
 }
 
-/// Whether the service that reads a set has an operation or a command under way.
+/// Whether the service that reads a file set has a running operation or a pending log command on this node.
 fn has_operation_under_way(cx: &Context, id: &FileSetId, ops: &ClaimOps, proposals: &Proposals) -> bool {
     let Some((key, _)) = cx.state.claim_using_files(id, cx.node()) else { return false };
-    !ops.is_free(key) || proposals.is_claim_pending(key)
+    !ops.is_instance_idle(key) || proposals.is_claim_pending(key)
 }
 
-/// What the next job of a set must do. `valid_job` is the last job, if its result still counts.
-fn job_kind(record: Option<&FileReportRecord>, valid_job: Option<&FinishedJob>, inputs: &JobInputs) -> JobKind {
-    let invalidated_by = record.and_then(|record| record.invalidated_by);
+/// What the next job of a file set must do. `valid_job` is the last job, if its result still counts.
+fn job_kind(report_record: Option<&FileReportRecord>, valid_job: Option<&FinishedJob>, inputs: &JobInputs) -> JobKind {
+    let invalidated_by = report_record.and_then(|report_record| report_record.invalidated_by);
     if matches!(invalidated_by, Some(InvalidatedBy::Abandoned)) {
         return JobKind::Abandon;
     }

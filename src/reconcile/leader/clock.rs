@@ -1,19 +1,22 @@
-//! When the leader advances the agreed time with a `Tick`.
+//! The agreed time is the cluster's clock, stored in the state. This module decides when the leader advances it with a
+//! `Tick` command.
 
 use crate::context::Context;
 use crate::log_progress::LogProgressTracker;
 use hafen_state::Command;
 use std::time::Duration;
 
-/// The agreed time advances at least this often, so that failures do not get a time that is hours old.
+/// The leader advances the cluster's agreed time at least this often, so that the timestamps of failures are never far
+/// in the past.
 const MAX_TICK_INTERVAL: Duration = Duration::from_secs(30);
-/// Something may stay due after a tick, such as a pause that has ended. It causes the next tick only after this time.
+/// The minimum time between two `Tick` commands. An expired deadline can stay in the state after a tick, and must not
+/// cause a flood of ticks.
 const MIN_TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct AgreedClock {
     last_tick: Option<LastTick>,
-    /// Since when this leader has been waiting for the clocks of the others.
+    /// Since when this leader has been waiting to learn the wall clocks of a majority of the voters.
     awaiting_clocks_since: Option<Duration>,
 }
 
@@ -24,7 +27,8 @@ struct LastTick {
 }
 
 impl AgreedClock {
-    /// Advances the agreed time if something expires, or if it has not advanced for a while.
+    /// Returns a `Tick` command if a deadline in the state has passed, or if the agreed time has not advanced for a
+    /// while.
     pub fn tick_if_due(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
         if may_set_clock(cx) {
             // A new leader may set the agreed time only once, and its own clock may be wrong. So it waits a while for
@@ -41,15 +45,17 @@ impl AgreedClock {
         self.tick(cx, log_progress)
     }
 
-    /// Advances the agreed time by what has passed since the last tick in this term. None: it must not advance yet.
+    /// Returns a `Tick` command that advances the agreed time by the time since the last tick in this term. Returns
+    /// `None` during a recovery.
     pub fn tick(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
-        // A later tick would say that replicas are still in sync, which an old log cannot know.
+        // After `hafen recover`, the log may be outdated. A further tick would imply that the replicas were still in
+        // sync at that time, which such a log cannot know.
         if cx.is_recovering() && !may_set_clock(cx) {
             return None;
         }
         let elapsed_ms = self.time_since_last_tick(cx).as_millis() as u64;
         self.last_tick = Some(LastTick { term: cx.leadership.term, proposed_at: cx.now });
-        // The agreed time never goes back, so 0 leaves it as it is.
+        // If the majority's time is unknown, send 0. That has no effect, because the agreed time never goes back.
         let wall_ms = log_progress.majority_wall_ms(cx).unwrap_or(0);
         Some(Command::Tick { leader: cx.incarnation().clone(), elapsed_ms, wall_ms })
     }
@@ -59,11 +65,11 @@ impl AgreedClock {
         if self.last_tick.is_none() || elapsed >= MAX_TICK_INTERVAL {
             return true;
         }
-        let advanced_ms = cx.state.now_ms.saturating_add(elapsed.as_millis() as u64);
-        elapsed >= MIN_TICK_INTERVAL && cx.state.next_expiry_ms().is_some_and(|expiry_ms| expiry_ms <= advanced_ms)
+        let estimated_now_ms = cx.state.now_ms.saturating_add(elapsed.as_millis() as u64);
+        elapsed >= MIN_TICK_INTERVAL && cx.state.next_expiry_ms().is_some_and(|expiry_ms| expiry_ms <= estimated_now_ms)
     }
 
-    /// Zero if there was no tick in this term.
+    /// The time since this leader proposed its last `Tick`. Zero if it has proposed none in this term.
     fn time_since_last_tick(&self, cx: &Context) -> Duration {
         match self.last_tick {
             Some(tick) if tick.term == cx.leadership.term => cx.elapsed(tick.proposed_at),

@@ -1,19 +1,19 @@
-//! The leader's statuses of commits, and when they are sent to the forge.
+//! The leader computes the status of each commit and sends it to the forge (such as GitHub).
 //!
-//! Input: the newest state with its outbox, the verdicts of the plan, the trial of the target, the time. Output:
-//! `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one status at a time, and a
-//! command with the result of sending it.
+//! Input: the newest state with its outbox (the queue of statuses to send), the verdicts of the plan, the trial of the
+//! target, the time. Output: `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one
+//! status at a time, and a command with the result of sending it.
 //!
 //! Invariants:
 //! - only a leader whose `LeaderStart` is applied and that has a quorum sends statuses. A new leader first waits until
 //!   the last request of its predecessor must have ended. Otherwise an older status could overwrite a newer one;
 //! - a status is sent until the state says that the forge has it, so the last one is never lost. It does no harm to
 //!   send a status twice;
-//! - a forge that accepts nothing costs one entry of the log, and a further one only if its reason changes.
+//! - if the forge keeps failing, that is written to the log once, and again only when the error changes.
 //!
 //! Deliberately absent: how a status is sent (`forge`), and what is stored (`state::outbox`).
 
-use super::health::Health;
+use super::health::ClusterHealth;
 use crate::Effect;
 use crate::context::Context;
 use crate::output::Output;
@@ -23,40 +23,41 @@ use hafen_state::{Command, DeliveryState, MAX_STATUS_CHARS, OUTBOX_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// If a commit has no trial (`confirmation`) and the cluster is not healthy with it after this time, its status becomes
-/// a failure. It can still become a success later.
+/// How long the cluster may take to become healthy with a commit that has no trial. After that, the commit's status
+/// becomes a failure. It can still become a success later.
 const HEALTHY_WITHIN_MS: u64 = 10 * 60 * 1000;
-/// A new leader sends nothing for this time. A request of its predecessor ends within 25 s, and the predecessor begins
-/// no further one after it has noticed, within seconds, that it has no quorum.
+/// How long a new leader waits before it sends commit statuses. The previous leader notices within seconds that it has
+/// lost the quorum, and its last request to the forge ends within 25 s.
 const HANDOVER_DELAY: Duration = Duration::from_secs(30);
-/// The pause after the first failure. It doubles with each failure in a row.
+/// The delay after the first failed request to the forge. It doubles with each further failure in a row.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
-/// The longest pause. A repaired forge gets its statuses within ten minutes, and one request in ten minutes is no
-/// burden.
+/// The longest delay between failed requests to the forge. A repaired forge gets its statuses within ten minutes, and
+/// one request in ten minutes is no burden.
 const MAX_BACKOFF: Duration = Duration::from_secs(600);
-/// The longest pause that a forge can ask for.
+/// The upper limit for the delay that a forge asks for with `Retry-After`.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
-/// After this time a request has ended, whatever became of it.
+/// A request to the forge that has no result after this time is treated as ended.
 const SEND_TIMEOUT: Duration = Duration::from_secs(120);
 
-/// What this leader is sending to the forge.
+/// Sends commit statuses to the forge, one at a time, and retries failed requests.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct StatusSender {
-    /// The term to which all other fields belong.
+    /// The Raft term in which this node is the leader. All other fields are reset when it changes.
     term: u64,
     in_flight: Option<StatusInFlight>,
-    /// The result of sending a status. It is proposed until the state has it.
+    /// The result of the last request to the forge. It is proposed to the log until it is committed.
     unreported_result: Option<SendResult>,
-    /// How often each status was sent. If the forge refuses a single status, it must not hold up the others.
+    /// How often each status was sent, by its number. The status with the fewest tries goes next, so that one status
+    /// that the forge refuses does not hold up the others.
     send_counts: BTreeMap<u64, u32>,
     /// The number of failures in a row.
     consecutive_failures: u32,
-    not_before: Duration,
+    next_send_at: Duration,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct StatusInFlight {
-    /// The number of the status in the outbox.
+    /// The number that identifies the status in the state's outbox.
     number: u64,
     sent_at: Duration,
 }
@@ -79,20 +80,21 @@ impl StatusSender {
         now: Duration,
     ) {
         if self.in_flight.is_none_or(|in_flight| in_flight.number != number) {
-            // The status was sent in an earlier term. The state says whether it must be sent again.
+            // The result is for a request from an earlier term, so ignore it. The outbox says whether the status must
+            // be sent again.
             return;
         }
         self.in_flight = None;
         match &delivery {
             StatusDelivery::Acknowledged | StatusDelivery::GivenUp(_) => {
                 self.consecutive_failures = 0;
-                self.not_before = now;
+                self.next_send_at = now;
             }
             StatusDelivery::Failing(_) => {
                 let backoff = MIN_BACKOFF.saturating_mul(1 << self.consecutive_failures.min(10)).min(MAX_BACKOFF);
                 let retry_after = retry_after.unwrap_or_default().min(MAX_RETRY_AFTER);
                 self.consecutive_failures += 1;
-                self.not_before = now + backoff.max(retry_after);
+                self.next_send_at = now + backoff.max(retry_after);
             }
         }
         // Cut the reason to the length that the state stores, so that the two can be compared.
@@ -102,24 +104,24 @@ impl StatusSender {
         self.unreported_result = Some(SendResult { revision: status.revision, number, delivery });
     }
 
-    /// When the next status is sent. None: no status waits for its time.
+    /// When the next status may be sent to the forge. None: no status is waiting for a delay to expire.
     pub(super) fn next_due(&self, cx: &Context) -> Option<Duration> {
-        if self.term == 0 || self.in_flight.is_some() || self.not_before <= cx.now {
+        if self.term == 0 || self.in_flight.is_some() || self.next_send_at <= cx.now {
             return None;
         }
         let has_unsent = cx.state.outbox.statuses.values().any(|entry| entry.delivery == DeliveryState::NotYet);
-        if has_unsent { Some(self.not_before) } else { None }
+        if has_unsent { Some(self.next_send_at) } else { None }
     }
 
-    /// Sends the next status that is due. Returns the commands for the outbox: the status of the target, and the result
-    /// of sending a status.
-    pub(super) fn run(&mut self, cx: &Context, health: &Health<'_>, out: &mut Output) -> Vec<Command> {
+    /// Sends the next status that is due. Returns the commands that record a new status of the target commit and the
+    /// result of the last request.
+    pub(super) fn run(&mut self, cx: &Context, health: &ClusterHealth<'_>, out: &mut Output) -> Vec<Command> {
         let term = cx.leadership.term;
         if self.term != term {
             // The first leader of a cluster has no predecessor.
-            let handover =
+            let handover_delay =
                 if term > 1 && !cx.state.outbox.statuses.is_empty() { HANDOVER_DELAY } else { Duration::ZERO };
-            *self = Self { term, not_before: cx.now + handover, ..Self::default() };
+            *self = Self { term, next_send_at: cx.now + handover_delay, ..Self::default() };
         }
         let mut commands = Vec::new();
         if cx.state.forge_config().is_none() || cx.state.feature_level < OUTBOX_LEVEL {
@@ -138,15 +140,15 @@ impl StatusSender {
     /// Sends the status that was tried least often, if there is one and its time has come.
     fn send_next_status(&mut self, cx: &Context, out: &mut Output) {
         self.in_flight.take_if(|in_flight| cx.elapsed(in_flight.sent_at) > SEND_TIMEOUT);
-        let is_busy = self.in_flight.is_some() || self.unreported_result.is_some() || self.not_before > cx.now;
+        let is_busy = self.in_flight.is_some() || self.unreported_result.is_some() || self.next_send_at > cx.now;
         // Without a quorum, another node may already be the leader.
         if is_busy || cx.is_isolated() {
             return;
         }
-        let unsent = cx.state.outbox.unsent();
-        self.send_counts.retain(|number, _| unsent.iter().any(|(_, entry)| entry.number == *number));
-        let next = unsent.iter().min_by_key(|(_, entry)| (self.send_count(entry.number), entry.number));
-        let Some((revision, entry)) = next else { return };
+        let unsent_statuses = cx.state.outbox.unsent();
+        self.send_counts.retain(|number, _| unsent_statuses.iter().any(|(_, entry)| entry.number == *number));
+        let next_status = unsent_statuses.iter().min_by_key(|(_, entry)| (self.send_count(entry.number), entry.number));
+        let Some((revision, entry)) = next_status else { return };
         let Some(destination) = cx.state.forge_config().cloned() else { return };
         let number = entry.number;
         let status =
@@ -162,27 +164,28 @@ impl StatusSender {
 }
 
 impl SendResult {
-    /// Whether the state has this result, or does not need it any more.
+    /// Whether this result need not be proposed any more, because it is committed or obsolete.
     fn is_recorded(&self, cx: &Context) -> bool {
         let outbox = &cx.state.outbox;
         if let StatusDelivery::Failing(reason) = &self.delivery {
             return outbox.failing.as_ref().is_some_and(|failing| failing.reason == *reason);
         }
-        // If there is a newer status, this result does not matter. The next one shows whether the forge can be reached.
+        // The result is obsolete if the status was removed or replaced. Sending the newer status will show whether the
+        // forge can be reached.
         let Some(entry) = outbox.statuses.get(&self.revision) else { return true };
         entry.number != self.number || entry.delivery != DeliveryState::NotYet
     }
 }
 
 /// The command that records a new status of the target. None: its status has not changed.
-fn target_status_command(cx: &Context, health: &Health<'_>) -> Option<Command> {
+fn target_status_command(cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
     let revision = &cx.state.target.as_ref()?.revision;
     let (state, text) = changed_status(cx, revision, health)?;
     Some(Command::NoteStatus { leader: cx.incarnation().clone(), revision: revision.clone(), state, text })
 }
 
-/// The new status of the target, and its description.
-fn changed_status(cx: &Context, revision: &Revision, health: &Health<'_>) -> Option<(CommitState, String)> {
+/// The new status of the target commit, with its description. Returns `None` if the status has not changed.
+fn changed_status(cx: &Context, revision: &Revision, health: &ClusterHealth<'_>) -> Option<(CommitState, String)> {
     let Some(entry) = cx.state.outbox.statuses.get(revision) else {
         return Some((CommitState::Pending, "the cluster is on its way there".into()));
     };
@@ -194,7 +197,7 @@ fn changed_status(cx: &Context, revision: &Revision, health: &Health<'_>) -> Opt
     match &cx.state.rollout.trial {
         Trial::Passed { by, .. } => Some((CommitState::Success, format!("confirmed: {by}"))),
         Trial::Failed { reason, .. } if is_pending => Some((CommitState::Failure, reason.clone())),
-        // A trial has its own deadline.
+        // While the commit is on trial, only the end of the trial changes its status.
         Trial::On { .. } | Trial::Failed { .. } => None,
         Trial::Off => match health.first_problem(cx) {
             None if cx.state.rollout.untried.is_none() => {

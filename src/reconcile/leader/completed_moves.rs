@@ -1,4 +1,4 @@
-//! Ends moves that operators have asked for, as soon as they are done.
+//! Clears the `Move` and `Ban` overrides of operators as soon as the resource has moved.
 //!
 //! Input: the overrides and claims of the newest state. Output: commands that clear the overrides.
 
@@ -7,13 +7,13 @@ use hafen_plan as plan;
 use hafen_state::{Claim, ClaimKey, Command, OverrideKind, OverrideScope, State};
 
 /// Clears each `Move` and `Ban` without an expiry time once the resource runs where the operator wants it.
-pub(super) fn clear_commands(state: &State) -> Vec<Command> {
+pub(super) fn clear_override_commands(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     let Some(spec) = state.spec() else { return commands };
-    for (id, entry) in &state.overrides {
-        if entry.expires_ms.is_none()
-            && let OverrideScope::Resource(resource) = &entry.scope
-            && is_completed(spec, state, resource, &entry.kind)
+    for (id, override_entry) in &state.overrides {
+        if override_entry.expires_ms.is_none()
+            && let OverrideScope::Resource(resource) = &override_entry.scope
+            && is_move_completed(spec, state, resource, &override_entry.kind)
         {
             commands.push(Command::ClearOverride { id: *id, by: "done".into() });
         }
@@ -21,7 +21,7 @@ pub(super) fn clear_commands(state: &State) -> Vec<Command> {
     commands
 }
 
-fn is_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &OverrideKind) -> bool {
+fn is_move_completed(spec: &Spec, state: &State, resource: &ResourceId, kind: &OverrideKind) -> bool {
     let mut primitives = spec.primitives_of(resource).into_iter();
     match kind {
         OverrideKind::Move { to } => primitives.all(|primitive| has_arrived(spec, state, primitive, to)),
@@ -48,7 +48,8 @@ fn runs_elsewhere(state: &State, resource: &ResourceId, node: &NodeId) -> bool {
     state.claims_of(resource).any(|(key, claim)| &key.node != node && claim.is_running())
 }
 
-/// Whether the files of an instance decide its role, and the plan wants it promoted.
+/// Whether the plan wants an instance promoted that is not promoted yet. This applies only to resources whose role
+/// hafen chooses itself (`FileSets::decides_roles`).
 fn awaits_promotion(spec: &Spec, state: &State, key: &ClaimKey, claim: &Claim) -> bool {
     if !spec.files.decides_roles(&key.instance.resource) || claim.role == Role::Promoted {
         return false;

@@ -1,4 +1,5 @@
-//! Whether the cluster is healthy with its target. Trials and the statuses for a forge use the same rules.
+//! Whether the cluster is healthy with its target. Trials and the commit statuses for a forge (such as GitHub) use the
+//! same rules.
 //!
 //! The cluster is healthy if the plan would change nothing. Some problems are not the fault of a commit and do not
 //! count: unmanaged resources, instances that wait until a lost node is proven off, what an operator stopped, and
@@ -9,22 +10,24 @@ use hafen_model::{InstanceId, Reason, ResourceId};
 use hafen_plan::{self as plan, Verdict};
 use std::collections::BTreeMap;
 
-/// What the last plan says about the cluster.
-pub(super) struct Health<'a> {
+/// The results of the last plan that decide whether the cluster is healthy.
+pub(super) struct ClusterHealth<'a> {
     /// The verdicts about instances that do not run as they should.
     pub plan_verdicts: &'a BTreeMap<InstanceId, Verdict>,
     /// Whether the plan changes nothing about where services run.
     pub is_plan_idle: bool,
 }
 
-impl Health<'_> {
-    /// Why the cluster is not healthy, in one line. None: it is healthy.
+impl ClusterHealth<'_> {
+    /// The first reason why the cluster is not healthy, in one line. Returns `None` if it is healthy.
     pub fn first_problem(&self, cx: &Context) -> Option<String> {
         if let Some((instance, problem)) = self.instance_problems(cx).first() {
             return Some(format!("{instance}: {problem}"));
         }
-        if let Some(files) = cx.state.unsettled_files().iter().find(|files| files.is_behind()) {
-            return Some(files.to_string());
+        if let Some(unsettled_file_set) =
+            cx.state.unsettled_files().iter().find(|unsettled_file_set| unsettled_file_set.is_behind())
+        {
+            return Some(unsettled_file_set.to_string());
         }
         if !self.is_plan_idle {
             return Some("something is still to move".to_owned());
@@ -38,9 +41,9 @@ impl Health<'_> {
         for (instance, problem) in self.instance_problems(cx) {
             problems.insert(instance.resource, problem);
         }
-        for files in cx.state.unsettled_files() {
-            if files.is_behind() {
-                problems.insert(ResourceId::from(files.file_set.name()), files.to_string());
+        for unsettled_file_set in cx.state.unsettled_files() {
+            if unsettled_file_set.is_behind() {
+                problems.insert(ResourceId::from(unsettled_file_set.file_set.name()), unsettled_file_set.to_string());
             }
         }
         problems
@@ -63,7 +66,8 @@ impl Health<'_> {
     }
 }
 
-/// The problem of an instance, if it may be the fault of a commit.
+/// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit
+/// cannot have caused it.
 fn verdict_problem(verdict: &Verdict) -> Option<String> {
     match verdict {
         Verdict::Keep => None,

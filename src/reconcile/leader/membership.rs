@@ -1,5 +1,5 @@
-//! The leader's commands about the list of nodes: it forgets removed nodes, condemns boots whose disks went back in
-//! time, and raises the feature level.
+//! The leader's commands about the list of nodes. They remove nodes that are no longer in git, mark boots whose disks
+//! were restored to an older state, and raise the feature level.
 
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
@@ -7,7 +7,7 @@ use hafen_model::{BootId, NodeId};
 use hafen_state::{Command, FEATURE_LEVEL, Membership, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
 
-/// The boots of other nodes that have reported that their disks went back in time.
+/// The boots of other nodes that have reported that their disk was restored to an older state.
 #[derive(Debug, Clone, Default)]
 pub(super) struct RevertedBoots {
     boots: BTreeMap<NodeId, RevertedBoot>,
@@ -16,7 +16,7 @@ pub(super) struct RevertedBoots {
 #[derive(Debug, Clone)]
 struct RevertedBoot {
     boot: BootId,
-    /// The reason that the node gave.
+    /// How the node noticed that its disk was restored, in its own words.
     reason: String,
 }
 
@@ -25,7 +25,8 @@ impl RevertedBoots {
         self.boots.insert(node, RevertedBoot { boot, reason });
     }
 
-    /// Condemns these boots. The cluster then ignores what they have reported, and fences them.
+    /// Returns a `Condemn` command for each boot whose disk was restored. The cluster then ignores the reports of that
+    /// boot, and fences it.
     pub fn condemn_commands(&self, cx: &Context) -> Vec<Command> {
         let mut commands = Vec::new();
         if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OldReadingsCount) {
@@ -47,8 +48,8 @@ impl RevertedBoots {
     }
 }
 
-/// Forgets nodes that are no longer in git and hold no claims.
-pub(super) fn drop_commands(state: &State) -> Vec<Command> {
+/// Returns a `Drop` command for each node that was removed from git, has left or is fenced, and holds no claims.
+pub(super) fn drop_node_commands(state: &State) -> Vec<Command> {
     let mut commands = Vec::new();
     for (name, node) in &state.nodes {
         let was_removed = !node.listed && node.document.is_some();
@@ -64,7 +65,7 @@ pub(super) fn drop_commands(state: &State) -> Vec<Command> {
 }
 
 /// Raises the feature level as soon as the versions of all nodes support a higher one.
-pub(super) fn raise_level_command(state: &State) -> Option<Command> {
+pub(super) fn raise_feature_level_command(state: &State) -> Option<Command> {
     let supported_level = state.nodes.values().map(|node| node.feature_level).min()?;
     let level = supported_level.min(FEATURE_LEVEL);
     if level > state.feature_level { Some(Command::RaiseLevel { level }) } else { None }

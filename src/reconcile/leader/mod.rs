@@ -1,5 +1,5 @@
-//! What only the leader proposes: suspicions, the assignment, fencing attempts, the agreed time, and the fate of a
-//! commit.
+//! The commands that only the leader proposes: suspicions, the assignment of instances to nodes, fencing attempts, the
+//! cluster's agreed time, and the confirmation or rollback of a commit.
 
 mod clock;
 mod commit_status;
@@ -21,40 +21,41 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
 use hafen_plan::{self as plan, Verdict};
 use hafen_state::{Command, Membership, SEEN_INDEX_LEVEL, State};
-use health::Health;
+use health::ClusterHealth;
 use membership::RevertedBoots;
 use peer_leases::PeerLeases;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
-use suspicions::{FailureDetector, Observations};
+use suspicions::{FailureDetector, PeerObservations};
 use trial::TrialTracker;
 
 /// How long after its start a leader waits for nodes that are about to join, before it places services.
-const JOIN_WAIT: Duration = Duration::from_secs(5);
+const INITIAL_PLACEMENT_DELAY: Duration = Duration::from_secs(5);
 
-/// The nodes that should vote, by their `Node` documents. The log's membership is changed towards this set, one node at
+/// The nodes that should vote, by their `Node` documents. The Raft membership is changed towards this list, one node at
 /// a time.
 ///
-/// Empty as long as no voter of the target has joined. Then the membership is not changed.
+/// The result is empty until a voter that the target commit names has joined. The Raft membership is then left as it
+/// is.
 pub fn desired_voters(state: &State) -> BTreeSet<NodeId> {
     state.voters().into_iter().cloned().collect()
 }
 
 /// What a node remembers for its duties as the leader.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Leader {
-    last_planned: Option<PlanInputs>,
+pub(crate) struct LeaderDuties {
+    last_plan_inputs: Option<PlanInputs>,
     /// The last plan's verdicts about instances that do not run as they should.
     verdicts: BTreeMap<InstanceId, Verdict>,
     clock: AgreedClock,
     failure_detector: FailureDetector,
     peer_leases: PeerLeases,
     reverted_boots: RevertedBoots,
-    trial: TrialTracker,
+    trial_tracker: TrialTracker,
     status_sender: StatusSender,
 }
 
-/// The assignment is computed again only if one of these has changed.
+/// The inputs of the planner. The leader plans again only if one of them has changed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct PlanInputs {
     term: u64,
@@ -62,7 +63,7 @@ struct PlanInputs {
     is_waiting_for_joins: bool,
 }
 
-impl Leader {
+impl LeaderDuties {
     /// Proposes everything that only the leader may propose.
     pub fn run(
         &mut self,
@@ -80,7 +81,8 @@ impl Leader {
         }
         let plan_commands = self.plan_assignment(cx);
         let mut commands = Vec::new();
-        // Deadlines of attempts count from the agreed time, which may be half a minute old. So advance it first.
+        // The deadline of a fencing attempt counts from the cluster's agreed time, which may be half a minute old. So
+        // advance that time before an attempt starts.
         if plan_commands.iter().any(|command| matches!(command, Command::FenceStart { .. })) {
             commands.extend(self.clock.tick(cx, log_progress));
         } else {
@@ -94,30 +96,30 @@ impl Leader {
                 boot: boot.clone(),
             });
         }
-        let observations = Observations {
+        let observations = PeerObservations {
             log_progress,
             silent_nodes,
             peer_leases: &self.peer_leases,
             superseded_boots: &superseded_boots,
         };
         commands.extend(self.failure_detector.commands(cx, &observations));
-        let health = Health { plan_verdicts: &self.verdicts, is_plan_idle: plan_commands.is_empty() };
+        let health = ClusterHealth { plan_verdicts: &self.verdicts, is_plan_idle: plan_commands.is_empty() };
         commands.extend(plan_commands);
         commands.extend(self.peer_leases.watchdog_elapsed_commands(cx));
-        commands.extend(completed_moves::clear_commands(&cx.state));
-        commands.extend(membership::drop_commands(&cx.state));
+        commands.extend(completed_moves::clear_override_commands(&cx.state));
+        commands.extend(membership::drop_node_commands(&cx.state));
         commands.extend(self.reverted_boots.condemn_commands(cx));
-        commands.extend(membership::raise_level_command(&cx.state));
-        commands.extend(self.trial.judge_target(cx, &health));
+        commands.extend(membership::raise_feature_level_command(&cx.state));
+        commands.extend(self.trial_tracker.judge_target(cx, &health));
         commands.extend(self.status_sender.run(cx, &health, out));
         for command in commands {
             out.proposals.propose_as_leader(command);
         }
     }
 
-    /// Forgets what belongs to an earlier term, and proposes `LeaderStart`.
+    /// Resets the data from an earlier term as the leader, and proposes `LeaderStart` for the new term.
     fn start_term(&mut self, cx: &Context, out: &mut Output) {
-        self.last_planned = None;
+        self.last_plan_inputs = None;
         self.clock = AgreedClock::default();
         self.failure_detector.forget_quorum_reports();
         out.proposals.propose_as_leader(Command::LeaderStart {
@@ -127,8 +129,8 @@ impl Leader {
         });
     }
 
-    /// Plans where everything must run, if the state has changed. Returns new fencing attempts and the changed
-    /// assignments.
+    /// Plans where each instance must run, if the state has changed. Returns the commands for new fencing attempts and
+    /// changed assignments.
     fn plan_assignment(&mut self, cx: &Context) -> Vec<Command> {
         let Some(spec) = cx.state.spec() else { return Vec::new() };
         let inputs = PlanInputs {
@@ -136,10 +138,10 @@ impl Leader {
             state_index: cx.state.index,
             is_waiting_for_joins: is_waiting_for_joins(cx, spec),
         };
-        if self.last_planned == Some(inputs) {
+        if self.last_plan_inputs == Some(inputs) {
             return Vec::new();
         }
-        self.last_planned = Some(inputs);
+        self.last_plan_inputs = Some(inputs);
         let mut plan = plan::assign(spec, &cx.state);
         let changes = if inputs.is_waiting_for_joins { Vec::new() } else { plan.changes(&cx.state) };
         self.peer_leases.set_awaited_nodes(plan.awaited);
@@ -174,9 +176,9 @@ impl Leader {
         commands
     }
 
-    /// The leader's last commands may not have been committed, so the assignment is computed again.
+    /// Makes the leader plan again in the next step. This is needed when its last commands may not have been committed.
     pub fn invalidate_plan(&mut self) {
-        self.last_planned = None;
+        self.last_plan_inputs = None;
     }
 
     /// Tracks the leases of the other nodes. Every node does this, so that it is ready when it becomes the leader.
@@ -184,7 +186,8 @@ impl Leader {
         self.peer_leases.update(cx);
     }
 
-    /// Acknowledges the heartbeats that had arrived before a round in which a majority confirmed this leader.
+    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before `round_started_at`,
+    /// and a majority has confirmed this leader since then.
     pub fn acknowledge_heartbeats(
         &mut self,
         cx: &Context,
@@ -192,19 +195,20 @@ impl Leader {
         heartbeats: BTreeMap<NodeId, (Incarnation, u64)>,
         out: &mut Output,
     ) {
-        self.peer_leases.acknowledge(cx, round_started_at, heartbeats, out);
+        self.peer_leases.acknowledge_heartbeats(cx, round_started_at, heartbeats, out);
     }
 
     pub fn next_lease_expiry(&self, cx: &Context) -> Option<Duration> {
         self.peer_leases.next_expiry(cx)
     }
 
-    /// Gives every boot that was just proven off the number of the next heartbeat as its nonce.
+    /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
+    /// node's next heartbeat.
     pub fn assign_nonces(&mut self, state: &State, next_seq: u64) {
         self.failure_detector.assign_nonces(state, next_seq);
     }
 
-    /// Another node reports that its disk went back in time.
+    /// Records another node's report that its disk was restored to an older state.
     pub fn on_disk_reverted(&mut self, node: NodeId, boot: BootId, reason: String) {
         self.reverted_boots.record(node, boot, reason);
     }
@@ -219,13 +223,14 @@ impl Leader {
     }
 }
 
-/// Whether this daemon has just started and hears a node that is about to join. After a power failure of all nodes,
-/// they join within a second of each other, and the first one would get all services.
+/// Whether the leader delays placement, because its daemon has just started and another node is about to join. After a
+/// power failure, all nodes join within a second of each other. Without the delay, the first node would get all
+/// services.
 fn is_waiting_for_joins(cx: &Context, spec: &Spec) -> bool {
-    cx.elapsed(cx.started_at) < JOIN_WAIT && spec.resource_nodes().any(|name| is_about_to_join(cx, name))
+    cx.elapsed(cx.started_at) < INITIAL_PLACEMENT_DELAY && spec.resource_nodes().any(|name| is_about_to_join(cx, name))
 }
 
-/// Whether a node is heard, but not with a boot that has joined.
+/// Whether a node sends heartbeats from a boot that has not joined the cluster yet.
 fn is_about_to_join(cx: &Context, name: &NodeId) -> bool {
     if !cx.contacts.hears(name, cx.suspect_after()) {
         return false;
@@ -233,7 +238,7 @@ fn is_about_to_join(cx: &Context, name: &NodeId) -> bool {
     let Some(node) = cx.state.nodes.get(name) else { return true };
     match node.membership {
         Membership::Joining | Membership::Left => true,
-        // A boot that has just been lost was heard a moment ago, but will not join.
+        // Only a new boot will join. The boot in the state may have been heard a moment ago, just before it died.
         Membership::Online | Membership::Suspect | Membership::Fenced => {
             let boot = &node.incarnation.boot;
             let is_own_boot = name == cx.node() && *boot == cx.incarnation().boot;

@@ -1,14 +1,15 @@
-//! The leases of other nodes: how the leader knows when a node that only its watchdog can fence has ended. The part of
-//! that node is in `fencing::lease`.
+//! The leader's side of watchdog leases. Some nodes can be fenced only by their own watchdog. This module decides when
+//! such a node must be off. The node's own side is in `fencing::lease`.
 //!
-//! The leader acknowledges a heartbeat only after a round of the voters that began after the heartbeat had arrived. It
-//! does not acknowledge suspect nodes. It counts from the later of two times: the first round that acknowledged the
-//! last heartbeat of that boot, and the time when it applied its own `LeaderStart`. When the lease is over it proposes
-//! [`Command::WatchdogElapsed`].
+//! The leader acknowledges a heartbeat only after a majority of the voters has confirmed its leadership, in a
+//! confirmation round that began after the heartbeat had arrived. It never acknowledges a suspect node. The lease of a
+//! silent node counts from the later of two times: the start of the first round that acknowledged the node's last
+//! heartbeat, and the time when the leader applied its own `LeaderStart`. When the lease has expired, the leader
+//! proposes [`Command::WatchdogElapsed`].
 //!
-//! This is safe: a majority confirmed every heartbeat that an older leader acknowledged, after the heartbeat had
-//! arrived. Some voter of that majority voted for the new leader later. So the heartbeat was sent before the
-//! `LeaderStart` of the new leader.
+//! This is safe across elections. An older leader acknowledged a heartbeat only after a majority had confirmed that
+//! leader. At least one voter of that majority later voted for the new leader. So the heartbeat was sent before the new
+//! leader's `LeaderStart`.
 
 use crate::Effect;
 use crate::context::Context;
@@ -20,17 +21,17 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct PeerLeases {
-    /// None: this node does not lead, or its `LeaderStart` is not applied yet.
+    /// When this node's term as the leader began. None: it is not the leader, or its `LeaderStart` is not applied yet.
     term_start: Option<TermStart>,
-    /// The newest acknowledged heartbeat of each node, with the first round that acknowledged it.
+    /// The newest acknowledged heartbeat of each node, with the time from which its lease counts.
     last_acks: BTreeMap<NodeId, AcknowledgedHeartbeat>,
-    /// Boots that are still heard although their lease is over, and since when.
-    lingering_since: BTreeMap<NodeId, Duration>,
-    /// Silent nodes that something else waits for, by the last plan.
+    /// For each node that still sends heartbeats although its lease has expired: since when that is so.
+    heard_after_expiry_since: BTreeMap<NodeId, Duration>,
+    /// The silent nodes that must be proven off before the last plan can continue.
     awaited_nodes: BTreeSet<NodeId>,
 }
 
-/// When this node applied its `LeaderStart`. Leases are counted from then on.
+/// When this node applied its `LeaderStart`. No lease of another node is counted from an earlier time.
 #[derive(Debug, Clone, Copy)]
 struct TermStart {
     term: u64,
@@ -41,12 +42,13 @@ struct TermStart {
 struct AcknowledgedHeartbeat {
     incarnation: Incarnation,
     seq: u64,
-    /// When that round began. The heartbeat had arrived before.
+    /// When the leader began the round of leadership confirmation that first acknowledged this heartbeat. The heartbeat
+    /// had arrived earlier.
     round_started_at: Duration,
 }
 
-/// The time for which the leader waits until the lease of a silent node is over.
-struct Countdown {
+/// The period that the leader waits until the watchdog lease of a silent node has expired.
+struct LeaseCountdown {
     started_at: Duration,
     expires_at: Duration,
 }
@@ -56,14 +58,15 @@ impl PeerLeases {
         self.awaited_nodes = nodes;
     }
 
-    /// When the next lease that the plan waits for is over.
+    /// When the next lease expires, among the silent nodes that the plan waits for.
     pub fn next_expiry(&self, cx: &Context) -> Option<Duration> {
         let countdowns = self.awaited_nodes.iter().filter_map(|name| self.countdown(cx, name));
         countdowns.map(|countdown| countdown.expires_at).filter(|at| *at > cx.now).min()
     }
 
-    /// Acknowledges the heartbeats that had arrived before a round in which a majority confirmed this leader.
-    pub fn acknowledge(
+    /// Acknowledges heartbeats, which renews the leases of their senders. They had arrived before `round_started_at`,
+    /// and a majority has confirmed this leader since then.
+    pub fn acknowledge_heartbeats(
         &mut self,
         cx: &Context,
         round_started_at: Duration,
@@ -92,20 +95,22 @@ impl PeerLeases {
             self.last_acks.clear();
             self.awaited_nodes.clear();
         }
-        let previous = std::mem::take(&mut self.lingering_since);
+        let previous_entries = std::mem::take(&mut self.heard_after_expiry_since);
         for (name, node) in &cx.state.nodes {
             if has_lease_expired(node) && cx.contacts.hears_boot(name, &node.incarnation.boot, cx.suspect_after()) {
-                self.lingering_since.insert(name.clone(), previous.get(name).copied().unwrap_or(cx.now));
+                self.heard_after_expiry_since
+                    .insert(name.clone(), previous_entries.get(name).copied().unwrap_or(cx.now));
             }
         }
     }
 
-    /// Whether a boot may still be heard although its lease is over. It stopped everything in time, learns that it was
-    /// proven off, and resets itself. If that takes longer than this grace time, its watchdog does not work.
+    /// Whether it is still normal that a node sends heartbeats although its lease has expired. A node that stopped all
+    /// services in time stays up until it learns that it was proven off, and then resets itself. If that takes longer
+    /// than a grace time, its watchdog does not work.
     pub fn is_in_reset_grace(&self, cx: &Context, name: &NodeId, node: &NodeState) -> bool {
         let timing = cx.state.lease_timing();
         let grace = timing.max_pet_duration() + timing.timeout_in_whole_seconds() * 2 + timing.reset_latency;
-        let since = self.lingering_since.get(name).copied().unwrap_or(cx.now);
+        let since = self.heard_after_expiry_since.get(name).copied().unwrap_or(cx.now);
         has_lease_expired(node) && cx.elapsed(since) <= grace
     }
 
@@ -131,8 +136,9 @@ impl PeerLeases {
         commands
     }
 
-    /// None: the node is not suspect, or time cannot prove it off.
-    fn countdown(&self, cx: &Context, name: &NodeId) -> Option<Countdown> {
+    /// The period after which a suspect node's watchdog must have reset it. Returns `None` if the node is not suspect,
+    /// or if no watchdog can prove it off.
+    fn countdown(&self, cx: &Context, name: &NodeId) -> Option<LeaseCountdown> {
         let mut started_at = self.term_start?.applied_at;
         let node = cx.state.nodes.get(name)?;
         if node.membership != Membership::Suspect || node.fenced_boots.contains(&node.incarnation.boot) {
@@ -143,7 +149,7 @@ impl PeerLeases {
         {
             started_at = started_at.max(last_ack.round_started_at);
         }
-        Some(Countdown { started_at, expires_at: started_at + cx.state.lease_expiry_wait(name).ok()? })
+        Some(LeaseCountdown { started_at, expires_at: started_at + cx.state.lease_expiry_wait(name).ok()? })
     }
 }
 

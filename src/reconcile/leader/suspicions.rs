@@ -1,4 +1,5 @@
-//! Which nodes the leader suspects, which it clears, and which are heard after they were proven off.
+//! The leader's failure detector. It marks nodes as suspect, clears suspicions, and reports boots that still send
+//! heartbeats after they were proven off.
 
 use super::peer_leases::PeerLeases;
 use crate::context::Context;
@@ -11,26 +12,27 @@ use hafen_state::{Command, Membership, NodeState, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a daemon that announced its restart may be silent. That is longer than any start takes, and shorter than a
-/// person would wait.
+/// How long a daemon that has announced its restart may send no heartbeats before it becomes suspect. That is longer
+/// than a start of the daemon takes, and shorter than an operator would wait.
 const RESTART_GRACE: Duration = Duration::from_secs(10);
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FailureDetector {
-    proven_off: BTreeMap<NodeId, ProvenOffBoot>,
-    /// Nodes that are heard but say that they hear too few voters, and since when.
+    proven_off_boots: BTreeMap<NodeId, ProvenOffBoot>,
+    /// For each node whose heartbeats say that it hears too few voters for a quorum: since when they say so.
     without_quorum_since: BTreeMap<NodeId, Duration>,
 }
 
 #[derive(Debug, Clone)]
 struct ProvenOffBoot {
     boot: BootId,
-    /// The number of a heartbeat sent after the proof. Only a boot that is still alive can echo it.
+    /// The sequence number of a heartbeat that this node sent after the boot was proven off. If the boot echoes this
+    /// number, it is still alive.
     nonce: u64,
 }
 
-/// What other parts of the node know about the peers.
-pub(super) struct Observations<'a> {
+/// What the other components of this node know about the peers.
+pub(super) struct PeerObservations<'a> {
     pub log_progress: &'a LogProgressTracker,
     pub silent_nodes: &'a SilentNodes,
     pub peer_leases: &'a PeerLeases,
@@ -38,19 +40,20 @@ pub(super) struct Observations<'a> {
 }
 
 impl FailureDetector {
-    /// Gives every boot that was just proven off the number of the next heartbeat as its nonce.
+    /// Assigns a nonce to each boot that was newly proven off. The nonce is `next_seq`, the sequence number of this
+    /// node's next heartbeat.
     pub fn assign_nonces(&mut self, state: &State, next_seq: u64) {
-        let previous = std::mem::take(&mut self.proven_off);
+        let previous_entries = std::mem::take(&mut self.proven_off_boots);
         for (name, node) in &state.nodes {
             if node.membership != Membership::Fenced {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
-            let nonce = match previous.get(name) {
-                Some(known) if known.boot == boot => known.nonce,
+            let nonce = match previous_entries.get(name) {
+                Some(known_boot) if known_boot.boot == boot => known_boot.nonce,
                 Some(_) | None => next_seq,
             };
-            self.proven_off.insert(name.clone(), ProvenOffBoot { boot, nonce });
+            self.proven_off_boots.insert(name.clone(), ProvenOffBoot { boot, nonce });
         }
     }
 
@@ -59,8 +62,8 @@ impl FailureDetector {
         self.without_quorum_since.clear();
     }
 
-    /// The commands that change what the cluster believes about its nodes.
-    pub fn commands(&mut self, cx: &Context, observations: &Observations<'_>) -> Vec<Command> {
+    /// Returns the commands that mark nodes as suspect, clear suspicions, or report that a fenced boot is alive.
+    pub fn commands(&mut self, cx: &Context, observations: &PeerObservations<'_>) -> Vec<Command> {
         let mut commands = Vec::new();
         if cx.is_in_stall_grace() {
             self.forget_quorum_reports();
@@ -68,48 +71,50 @@ impl FailureDetector {
         }
         self.track_quorum_reports(cx);
         for (name, node) in &cx.state.nodes {
-            // A boot that is over is not suspected.
+            // Do not suspect a boot that a reboot has already ended.
             let is_own_earlier_boot = name == cx.node() && node.incarnation.boot != cx.incarnation().boot;
             if is_own_earlier_boot || observations.superseded_boots.contains_key(name) {
                 continue;
             }
-            let member = Member { cx, observations, name, node };
+            let observed_node = ObservedNode { cx, observations, name, node };
             commands.extend(match node.membership {
-                Membership::Online | Membership::Joining => self.suspect_command(&member),
-                Membership::Suspect => self.clear_command(&member),
-                Membership::Fenced => self.contradiction_command(&member),
+                Membership::Online | Membership::Joining => self.suspect_command(&observed_node),
+                Membership::Suspect => self.clear_command(&observed_node),
+                Membership::Fenced => self.contradiction_command(&observed_node),
                 Membership::Left => None,
             });
         }
         commands
     }
 
-    fn suspect_command(&self, member: &Member<'_>) -> Option<Command> {
-        let Member { cx, observations, name, .. } = *member;
-        // Heartbeats alone are not enough: a node gets its orders over TCP, and sends its reports over TCP. But if the
-        // leader itself does not follow the log, it cannot say that others do not.
+    fn suspect_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
+        let ObservedNode { cx, observations, name, .. } = *observed_node;
+        // A node that sends heartbeats is still suspect if it does not keep up with the log, which comes over TCP. But
+        // the leader may judge that only while it follows the log itself.
         let reason = match observations.log_progress.fatal_lag(cx, name) {
             Some(lag) if observations.log_progress.follows_leader(cx, cx.node()) => lag.suspicion_reason(cx.now),
-            Some(_) | None => self.suspicion_cause(member)?.to_string(),
+            Some(_) | None => self.suspicion_cause(observed_node)?.to_string(),
         };
         Some(Command::Suspect {
             leader: cx.incarnation().clone(),
             node: name.clone(),
-            boot: member.boot().clone(),
+            boot: observed_node.boot().clone(),
             reason,
         })
     }
 
-    /// Why the heartbeats make a node suspect. None: they do not.
-    fn suspicion_cause(&self, member: &Member<'_>) -> Option<SuspicionCause> {
-        let allowed_silence = member.allowed_silence();
-        let lacks_quorum = self.lacks_quorum(member);
-        let is_off = member.reads_off() && member.is_missed_by_majority(early_check_delay(member.cx));
-        let is_lost = member.is_silent() && member.is_missed_by_majority(allowed_silence);
+    /// Why a node is suspect, judged by heartbeats and early power checks. Returns `None` if these give no reason to
+    /// suspect it.
+    fn suspicion_cause(&self, observed_node: &ObservedNode<'_>) -> Option<SuspicionCause> {
+        let allowed_silence = observed_node.allowed_silence();
+        let lacks_quorum = self.lacks_quorum(observed_node);
+        let is_off =
+            observed_node.reads_off() && observed_node.is_missed_by_majority(early_check_delay(observed_node.cx));
+        let is_lost = observed_node.is_silent() && observed_node.is_missed_by_majority(allowed_silence);
         if !lacks_quorum && !is_off && !is_lost {
             return None;
         }
-        Some(match member.silence() {
+        Some(match observed_node.silence() {
             None => SuspicionCause::NeverHeard,
             Some(_) if lacks_quorum => SuspicionCause::HearsTooFewVoters { duration: allowed_silence },
             Some(silence) if is_off => SuspicionCause::PowerReadsOff { silence },
@@ -117,24 +122,24 @@ impl FailureDetector {
         })
     }
 
-    /// If a node says that it hears too few voters, that is enough to suspect it: it has lost the quorum, and stops
-    /// services that others could run. But its first report after an interruption of the network is about the past. So
-    /// it must say so for some time.
-    fn lacks_quorum(&self, member: &Member<'_>) -> bool {
-        let Some(since) = self.without_quorum_since.get(member.name) else { return false };
-        let allowed_silence = member.allowed_silence();
-        member.time_since_join() > allowed_silence && member.cx.elapsed(*since) >= allowed_silence / 2
+    /// Whether a node has reported for some time that it hears too few voters. That is enough to suspect it: it has
+    /// lost the quorum, and stops services that other nodes could run. One report is not enough, because the first
+    /// report after a network outage describes the past.
+    fn lacks_quorum(&self, observed_node: &ObservedNode<'_>) -> bool {
+        let Some(since) = self.without_quorum_since.get(observed_node.name) else { return false };
+        let allowed_silence = observed_node.allowed_silence();
+        observed_node.time_since_join() > allowed_silence && observed_node.cx.elapsed(*since) >= allowed_silence / 2
     }
 
-    /// Clears the suspicion of a node that is heard again, unless its fencing is requested or has begun.
-    fn clear_command(&self, member: &Member<'_>) -> Option<Command> {
-        let Member { cx, observations, name, node } = *member;
+    /// Clears the suspicion of a node that is heard again, unless fencing of that node is requested or has begun.
+    fn clear_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
+        let ObservedNode { cx, observations, name, node } = *observed_node;
         let suspicion = node.suspicion.as_ref()?;
-        let is_back = member.silence().is_some_and(|silence| silence <= member.allowed_silence())
-            && !member.reads_off()
+        let has_recovered = observed_node.silence().is_some_and(|silence| silence <= observed_node.allowed_silence())
+            && !observed_node.reads_off()
             && !self.without_quorum_since.contains_key(name)
             && observations.log_progress.fatal_lag(cx, name).is_none();
-        if !is_back || node.fenced_boots.contains(member.boot()) {
+        if !has_recovered || node.fenced_boots.contains(observed_node.boot()) {
             return None;
         }
         if cx.state.fence_request_reason(name).is_some() && cx.state.may_be_proven_off(name) {
@@ -146,16 +151,16 @@ impl FailureDetector {
         Some(Command::Clear {
             leader: cx.incarnation().clone(),
             node: name.clone(),
-            boot: member.boot().clone(),
+            boot: observed_node.boot().clone(),
             number: suspicion.number,
         })
     }
 
     /// Reports a boot that is alive although it was proven off.
-    fn contradiction_command(&self, member: &Member<'_>) -> Option<Command> {
-        let Member { cx, observations, name, node } = *member;
-        let ProvenOffBoot { boot, nonce } = self.proven_off.get(name)?;
-        let is_alive = boot == member.boot() && cx.contacts.has_echoed(name, boot, *nonce);
+    fn contradiction_command(&self, observed_node: &ObservedNode<'_>) -> Option<Command> {
+        let ObservedNode { cx, observations, name, node } = *observed_node;
+        let ProvenOffBoot { boot, nonce } = self.proven_off_boots.get(name)?;
+        let is_alive = boot == observed_node.boot() && cx.contacts.has_echoed(name, boot, *nonce);
         if !is_alive || observations.peer_leases.is_in_reset_grace(cx, name, node) {
             return None;
         }
@@ -164,21 +169,22 @@ impl FailureDetector {
 
     /// Records which nodes are heard but say that they hear too few voters.
     fn track_quorum_reports(&mut self, cx: &Context) {
-        let within = cx.suspect_after();
+        let max_silence = cx.suspect_after();
         let voters = &cx.leadership.voters;
-        // A voter that has just started does not count as missed, because the others know only its earlier boot.
-        let established_voters: Vec<&NodeId> = voters.iter().filter(|voter| uptime(cx, voter) >= within).collect();
-        let previous = std::mem::take(&mut self.without_quorum_since);
+        // Ignore voters whose daemon has just started. The other nodes may still report only the previous boot of such
+        // a voter.
+        let established_voters: Vec<&NodeId> = voters.iter().filter(|voter| uptime(cx, voter) >= max_silence).collect();
+        let previous_entries = std::mem::take(&mut self.without_quorum_since);
         for (name, node) in &cx.state.nodes {
             let missed_count =
-                cx.contacts.count_missed_voters(name, &node.incarnation.boot, &established_voters, within);
-            if !cx.contacts.hears(name, within) || missed_count * 2 < voters.len().max(1) {
+                cx.contacts.count_missed_voters(name, &node.incarnation.boot, &established_voters, max_silence);
+            if !cx.contacts.hears(name, max_silence) || missed_count * 2 < voters.len().max(1) {
                 continue;
             }
-            // The report of a node is ignored if no quorum would be left without that node.
+            // Ignore the node's report if the remaining voters would have no quorum without that node.
             let other_heard_voters = voters.iter().filter(|voter| *voter != name && cx.hears(voter)).count();
             if cx.is_majority(other_heard_voters) {
-                self.without_quorum_since.insert(name.clone(), previous.get(name).copied().unwrap_or(cx.now));
+                self.without_quorum_since.insert(name.clone(), previous_entries.get(name).copied().unwrap_or(cx.now));
             }
         }
     }
@@ -189,23 +195,23 @@ fn uptime(cx: &Context, name: &NodeId) -> Duration {
     if name == cx.node() { cx.elapsed(cx.started_at) } else { cx.joins.time_since_join(name, cx.now) }
 }
 
-/// One node of the state, with all that is known about it.
-struct Member<'a> {
+/// A node that the failure detector judges, with everything that the leader knows about it.
+struct ObservedNode<'a> {
     cx: &'a Context,
-    observations: &'a Observations<'a>,
+    observations: &'a PeerObservations<'a>,
     name: &'a NodeId,
     node: &'a NodeState,
 }
 
-impl Member<'_> {
+impl ObservedNode<'_> {
     fn boot(&self) -> &BootId {
         &self.node.incarnation.boot
     }
 
-    /// How long this boot has not been heard. None: this daemon has never heard it.
+    /// The time since the last heartbeat of the node's current boot. None: this daemon has never received one.
     fn silence(&self) -> Option<Duration> {
-        // A leader always hears itself. It may have been elected while it was suspect, and no other node could clear
-        // it.
+        // The leader always counts as heard. It may have been elected while it was suspect, and only a leader can clear
+        // a suspicion.
         if self.name == self.cx.node() {
             return Some(Duration::ZERO);
         }
@@ -225,7 +231,8 @@ impl Member<'_> {
         self.observations.silent_nodes.reads_off(self.name, self.node)
     }
 
-    /// Whether the leader has had no sign of life from this boot for too long. A join is such a sign.
+    /// Whether the leader has had no sign of life from this boot for too long. A heartbeat or a `Join` command counts
+    /// as a sign of life.
     fn is_silent(&self) -> bool {
         let allowed_silence = self.allowed_silence();
         if self.time_since_join() <= allowed_silence {
@@ -233,21 +240,21 @@ impl Member<'_> {
         }
         match self.silence() {
             Some(silence) => silence > allowed_silence,
-            // This daemon may not have listened for long enough to hear the boot.
+            // This daemon has never heard the boot, but it may not have listened for long enough yet.
             None => {
                 self.cx.elapsed(self.cx.started_at) > self.cx.join_grace() || self.was_lost_by_others(allowed_silence)
             }
         }
     }
 
-    /// Whether another node has heard this boot and has lost it since. Then the boot was alive while the cluster was
-    /// running.
-    fn was_lost_by_others(&self, within: Duration) -> bool {
+    /// Whether a peer reports that it once heard this boot, but not within the last `max_silence`. Then the boot has
+    /// fallen silent, and is not just slow to start.
+    fn was_lost_by_others(&self, max_silence: Duration) -> bool {
         for contact in self.cx.contacts.peers.values() {
-            if contact.age <= within
+            if contact.age <= max_silence
                 && let Some((heard_boot, age)) = contact.reports.get(self.name)
                 && heard_boot.as_ref() == Some(self.boot())
-                && *age > within
+                && *age > max_silence
             {
                 return true;
             }
@@ -257,11 +264,11 @@ impl Member<'_> {
 
     /// Whether more than half of the voters have not heard this boot within the given time. The leader counts as one
     /// of them.
-    fn is_missed_by_majority(&self, within: Duration) -> bool {
+    fn is_missed_by_majority(&self, max_silence: Duration) -> bool {
         let Self { cx, name, .. } = *self;
         let mut miss_count = 0;
         for voter in cx.leadership.voters.iter().filter(|voter| *voter != name) {
-            if voter == cx.node() || cx.contacts.reports_hearing(voter, name, self.boot(), within) == Some(false) {
+            if voter == cx.node() || cx.contacts.reports_hearing(voter, name, self.boot(), max_silence) == Some(false) {
                 miss_count += 1;
             }
         }

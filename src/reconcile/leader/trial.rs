@@ -1,12 +1,13 @@
 //! Whether a commit on trial is healthy. Only the leader decides this.
 //!
 //! Input: the newest state, the plan's verdict about every instance, and the time. Output: `TargetRan`, `Confirm`,
-//! `Overdue`, `RollbackRefused`, or nothing yet. What follows is decided when the command is applied
-//! (`state::rollout`). So it happens once, even if the leader changes.
+//! `Overdue`, `RollbackRefused`, or nothing yet. The consequence, such as a rollback, happens when the command is
+//! applied (`state::rollout`). So it happens only once, even if the leader changes.
 //!
-//! A commit that a maintenance keeps from taking effect is neither confirmed nor rolled back for that: its trial waits.
+//! If a maintenance keeps a commit from taking effect, the commit is neither confirmed nor rolled back. Its trial
+//! waits.
 
-use super::health::Health;
+use super::health::ClusterHealth;
 use crate::context::Context;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{ConfirmedBy, LogIndex, ResourceId, Revision, Spec};
@@ -16,43 +17,46 @@ use hafen_state::{Command, STRICT_LEVEL, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many problems a message names. `status` shows the others.
+/// The maximum number of problems in the message about a failed trial. `hafen status` shows the others.
 const MAX_PROBLEMS_SHOWN: usize = 3;
 
-/// What the leader remembers about a trial. A new leader starts again.
+/// What the leader remembers about the trial of a commit. This is not in the log, so a new leader starts from scratch.
 #[derive(Debug, Clone, Default)]
 pub(super) struct TrialTracker {
     healthy_period: Option<HealthyPeriod>,
-    deferral: Option<Deferral>,
-    /// The entry after which the rollback was last refused.
+    cached_deferral: Option<CachedDeferral>,
+    /// The log index of the state in which the rollback last failed the checks of a push. It is checked again only in a
+    /// newer state.
     rollback_refused_at: Option<LogIndex>,
 }
 
-/// Since when everything is healthy under one target.
+/// An unbroken period in which the cluster has been healthy with one target commit.
 #[derive(Debug, Clone, Copy)]
 struct HealthyPeriod {
     target_accepted_at: LogIndex,
     since: Duration,
 }
 
-/// Whether the target was deferred in the state with this index. The answer costs a plan, so it is cached.
+/// Caches whether a maintenance or a stop keeps the target from taking effect, in the state with this log index.
+/// Finding that out needs a run of the planner.
 #[derive(Debug, Clone, Copy)]
-struct Deferral {
+struct CachedDeferral {
     state_index: LogIndex,
     is_deferred: bool,
 }
 
 impl TrialTracker {
-    /// The command that confirms the target or ends its trial. None: there is nothing to decide yet.
-    pub fn judge_target(&mut self, cx: &Context, health: &Health<'_>) -> Option<Command> {
+    /// Returns the command that confirms the target commit or ends its trial as failed. Returns `None` if there is
+    /// nothing to decide yet.
+    pub fn judge_target(&mut self, cx: &Context, health: &ClusterHealth<'_>) -> Option<Command> {
         let state = &cx.state;
         let target = state.target.as_ref()?;
-        let Some(excused) = state.rollout.excused() else {
+        let Some(excused_resources) = state.rollout.excused() else {
             self.healthy_period = None;
             return None;
         };
         let mut problems = health.problems_by_resource(cx);
-        problems.retain(|name, _| !excused.contains(name));
+        problems.retain(|name, _| !excused_resources.contains(name));
         let is_healthy = health.is_plan_idle && problems.is_empty();
         if !is_healthy {
             self.healthy_period = None;
@@ -63,7 +67,7 @@ impl TrialTracker {
         let trial = &state.rollout.trial;
         let leader = cx.incarnation().clone();
         let revision = target.revision.clone();
-        // An operator may confirm a target with which something is not healthy.
+        // `Passed` is checked too, because an operator may confirm a target although some resource is unhealthy.
         if state.rollout.untried.is_some() && (is_healthy || matches!(trial, Trial::Passed { .. })) {
             if self.is_target_deferred(state) && !planted(Planted::UntriedIsGood) {
                 return None;
@@ -97,17 +101,18 @@ impl TrialTracker {
 
     /// Whether a maintenance or a stop keeps the target from taking effect.
     fn is_target_deferred(&mut self, state: &State) -> bool {
-        if let Some(cached) = self.deferral
+        if let Some(cached) = self.cached_deferral
             && cached.state_index == state.index
         {
             return cached.is_deferred;
         }
         let is_deferred = state.spec().is_some_and(|spec| plan::is_target_deferred(spec, state));
-        self.deferral = Some(Deferral { state_index: state.index, is_deferred });
+        self.cached_deferral = Some(CachedDeferral { state_index: state.index, is_deferred });
         is_deferred
     }
 
-    /// Ends an overdue trial with a return to the last good spec, if that return passes the checks of a push.
+    /// Ends an overdue trial with a rollback to `spec`, the last good desired state. The rollback must pass the same
+    /// checks as a push.
     fn roll_back(&mut self, cx: &Context, spec: &Spec, revision: Revision, reason: String) -> Option<Command> {
         let state = &cx.state;
         if self.rollback_refused_at == Some(state.index) {
@@ -121,7 +126,7 @@ impl TrialTracker {
             Err(refusal) if state.feature_level >= STRICT_LEVEL => {
                 Some(Command::RollbackRefused { leader, revision, reason, refusal: refusal.to_string() })
             }
-            // Older versions cannot record a refusal, so the trial continues.
+            // Below that feature level, the log has no command for a refused rollback. So the trial continues.
             Err(_) => {
                 self.rollback_refused_at = Some(state.index);
                 None
@@ -130,9 +135,13 @@ impl TrialTracker {
     }
 }
 
-/// Why a trial fails whose deadline has passed. None: everything has just become healthy, so the trial continues until
-/// that has lasted long enough.
-fn overdue_reason(by: ConfirmedBy, problems: &BTreeMap<ResourceId, String>, health: &Health<'_>) -> Option<String> {
+/// The reason for which a trial fails after its deadline. Returns `None` if the cluster is healthy now, but not yet for
+/// long enough. The trial then continues.
+fn overdue_reason(
+    by: ConfirmedBy,
+    problems: &BTreeMap<ResourceId, String>,
+    health: &ClusterHealth<'_>,
+) -> Option<String> {
     if !problems.is_empty() {
         return Some(format!("not healthy in time ({})", summarize_problems(problems)));
     }

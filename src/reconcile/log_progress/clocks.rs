@@ -1,6 +1,6 @@
 //! The wall clocks of the nodes, which their heartbeats carry.
 //!
-//! The cluster uses the time that the clocks of more than half of the voters have reached.
+//! The cluster's agreed time is the latest time that the clocks of a majority of the voters have reached.
 
 use super::{LogProgressTracker, format_rough_duration, reached_by_majority};
 use crate::context::Context;
@@ -11,17 +11,17 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-/// A clock that differs by more than this is reported. Change windows are set in minutes, and synchronized clocks
-/// differ by milliseconds.
+/// A wall clock that differs from the median of all nodes by more than this is reported. Change windows are set in
+/// minutes, and synchronized clocks differ by milliseconds.
 const MAX_CLOCK_SKEW: Duration = Duration::from_secs(60);
 pub(super) const TIMEDATECTL_HINT: &str = "`timedatectl` there says whether it is synchronized";
 
-/// A clock that is far from the others.
+/// A node's wall clock differs too much from those of the other nodes.
 #[derive(Debug, Clone)]
 pub(crate) enum ClockSkew {
     /// Only two clocks are known, so nothing says which of them is wrong.
     Apart { nodes: [NodeId; 2], distance_ms: u64 },
-    /// The clock of this node is ahead of the median by this much. A negative value means that it is behind.
+    /// The clock of `node` is ahead of the median of all clocks by `skew_ms`. A negative value means that it is behind.
     FromMedian { node: NodeId, skew_ms: i64 },
 }
 
@@ -42,10 +42,10 @@ impl fmt::Display for ClockSkew {
 }
 
 impl LogProgressTracker {
-    /// The time that the clocks of more than half of the voters have reached, so that no single clock can move it.
-    /// None: too few clocks are known.
+    /// The latest wall-clock time that a majority of the voters has reached. One wrong clock cannot change it. Returns
+    /// `None` if too few clocks are known.
     pub fn majority_wall_ms(&self, cx: &Context) -> Option<u64> {
-        // Nodes send their time only after all members can read it.
+        // Below this feature level, heartbeats do not carry the wall clock, so only this node's clock is known.
         if cx.state.feature_level < SECTIONS_LEVEL || planted(Planted::OneClockCounts) {
             return Some(cx.wall_ms);
         }
@@ -79,7 +79,7 @@ impl LogProgressTracker {
 
     /// What the clock of each node shows now, including this node.
     fn wall_clocks<'a>(&'a self, cx: &'a Context) -> BTreeMap<&'a NodeId, u64> {
-        let elapsed_ms = cx.elapsed(self.read_at).as_millis() as u64;
+        let elapsed_ms = cx.elapsed(self.snapshot_read_at).as_millis() as u64;
         let mut clocks = BTreeMap::new();
         for (name, peer) in &self.snapshot.peers {
             if let Some(progress) = peer.progress {
@@ -91,7 +91,7 @@ impl LogProgressTracker {
     }
 }
 
-/// The median of at least one value. Of an even number, the lower of the two in the middle.
+/// The median of a non-empty slice. If the length is even, this is the lower of the two middle values.
 fn lower_median(values: &[i64]) -> i64 {
     let mut sorted = values.to_vec();
     sorted.sort_unstable();

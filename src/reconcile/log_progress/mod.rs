@@ -1,23 +1,23 @@
 //! Which nodes keep up with the log. Heartbeats alone do not show that, because the log comes over TCP.
 //!
-//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: the nodes
-//! that have fallen behind, since when and why ([`Lag`]); for the leader, which of them count as lost; and whether this
-//! node itself does.
+//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: which nodes
+//! have fallen behind, since when and why ([`Lag`]). A node that lags for too long counts as lost, and the leader
+//! suspects it.
 //!
-//! A node is compared with what more than half of the voters had applied some time ago. So an idle log is no lag, and
-//! neither is a follower that is a moment behind. Nothing is counted while no majority follows one leader: then the
+//! A node is compared with what more than half of the voters had applied some time ago. So a follower does not lag if
+//! the log is idle, or if it is only a moment behind. Nothing is counted while no majority follows one leader: then the
 //! whole cluster is stalled, and no single node is to blame. So no node is fenced because the leader is cut off or
 //! because all TCP fails. No node is fenced either if it loses only its link to the leader, heartbeats included: the
 //! other nodes still reach both.
 //!
-//! A node applies these rules to itself too. If it is lost by them, it acts as if it heard no other node, so its
+//! A node applies these rules to itself too. If they say that it is lost, it acts as if it heard no other node, so its
 //! services are handled as without a quorum ([`crate::isolation`]).
 
 mod clocks;
 
 use crate::context::Context;
 use crate::output::Output;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use hafen_heartbeat::contacts;
 use hafen_heartbeat::contacts::LocalLogProgress;
 use hafen_heartbeat::datagram::ReportedLogProgress;
@@ -28,28 +28,31 @@ use hafen_state::{Membership, SECTIONS_LEVEL};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// A lag is shown to people after this time. A restart of the leader, a busy disk and most snapshots are over by then.
+/// `hafen status` shows that a node lags behind the log only after this time. A restart of the leader, a busy disk and
+/// most snapshot transfers are over by then.
 const SHOW_LAG_AFTER: Duration = Duration::from_secs(5);
 /// A node is lost if it has had no leader, or could not reach the leader, for this long. That is ten times as long as
-/// an election, and longer than a proposal is tried.
+/// an election, and longer than the time-out of a proposal.
 const LOST_AFTER: Duration = Duration::from_secs(15);
-/// How long a node that is in touch with the leader may be behind. A busy disk can take many seconds for an fsync, and
-/// a large snapshot takes as long on a slow link.
+/// How long a node that is connected to the leader may lag behind the log before it counts as lost. A busy disk can
+/// take many seconds for an fsync, and so can a large snapshot on a slow link.
 const MAX_TIME_BEHIND: Duration = Duration::from_secs(60);
-/// Between two leaders no node has one. That is over within this time, so until then the voters still count as
-/// following.
+/// The longest time that an election normally takes. A voter that has had no leader for less than this still counts as
+/// following one.
 const MAX_ELECTION_TIME: Duration = Duration::from_secs(3);
-/// A leader that no majority has answered for this long does not lead. The log itself proposes nothing then.
+/// A leader that has had no acknowledgement from a majority for this long no longer counts as the leader. The log
+/// accepts no proposals from it then.
 const MAJORITY_ACK_TIMEOUT: Duration = Duration::from_secs(2);
-/// A proposal that reaches no leader fails after 10 s and is made again. If there is no new failure within this time,
-/// the command is no longer wanted.
+/// How long an undelivered proposal is remembered. A proposal that reaches no leader fails after 10 s and is repeated.
+/// So if no further failure follows within this time, the command is no longer wanted.
 const PROPOSAL_RETRY_WINDOW: Duration = Duration::from_secs(12);
 
-/// What the heartbeats say about the log at one moment. The daemon takes this snapshot.
+/// Each peer's progress in the log, as its heartbeats reported it at one moment. The daemon takes this snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ProgressSnapshot {
     pub peers: BTreeMap<NodeId, PeerProgress>,
-    /// How long ago a majority last answered this node as the leader. None: it does not lead, or it is the only voter.
+    /// How long ago a majority of the voters last acknowledged this node as the leader. None: it is not the leader, or
+    /// it is the only voter.
     pub majority_ack_age: Option<Duration>,
 }
 
@@ -59,12 +62,13 @@ pub struct PeerProgress {
     pub boot: BootId,
     /// How long ago the heartbeat arrived.
     pub age: Duration,
-    /// The values at the time of this snapshot. None: the peer's daemon has not begun to follow the log.
+    /// The peer's progress in the log, extrapolated to the time of this snapshot. None: its daemon has not begun to
+    /// follow the log.
     pub progress: Option<ReportedLogProgress>,
 }
 
 impl ProgressSnapshot {
-    /// Converts the table of heartbeats to the values at the moment of its last reading.
+    /// Builds a snapshot from the daemon's table of received heartbeats, as of the time when that table was read.
     pub fn from_table(table: &contacts::HeartbeatContacts, majority_ack_age: Option<Duration>) -> Self {
         let mut peers = BTreeMap::new();
         for (name, contact) in &table.peers {
@@ -85,22 +89,22 @@ impl ProgressSnapshot {
 /// Why a node does not keep up.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LagCause {
-    /// It knows no leader: no request of the leader reaches it.
+    /// The node knows no leader, because no request of the leader reaches it.
     NoLeader,
-    /// Its own requests do not reach the leader.
+    /// The node's proposals do not reach the leader.
     LeaderUnreachable,
-    /// The leader reaches it, but it does not apply what is committed.
+    /// The leader reaches the node, but the node does not apply the committed entries.
     Behind,
 }
 
-/// A node that is heard but does not keep up with the log.
+/// A node whose heartbeats arrive but that does not keep up with the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lag {
     pub node: NodeId,
     pub cause: LagCause,
-    /// On the monotonic clock of the node that reports the lag.
+    /// When the lag began, on the monotonic clock of the node that reports it.
     pub since: Duration,
-    /// The TCP port that must be open so that the node can keep up, and between which nodes.
+    /// The TCP port that must be open from `from_node` to `to_node`, so that the node can keep up.
     pub port: u16,
     pub from_node: String,
     pub to_node: String,
@@ -120,59 +124,60 @@ impl Lag {
         Self { node, cause, since, port: port_of(cx, name), from_node, to_node: name.to_string() }
     }
 
-    /// Whether both say the same, except for the time since when.
+    /// Whether two lags are equal except for `since`.
     pub fn eq_ignoring_time(&self, other: &Self) -> bool {
         *self == Self { since: self.since, ..other.clone() }
     }
 
-    /// The message for `status`. `now`: on the clock of [`Lag::since`].
+    /// The message for `hafen status`. `now` is on the same monotonic clock as [`Lag::since`].
     pub fn status_message(&self, now: Duration) -> String {
         let Self { node, port, from_node: from, to_node: to, .. } = self;
         format!("{node} is heard, but {}: is TCP port {port} open from {from} to {to}?", self.describe(now))
     }
 
-    /// The reason for which the node is suspect, for the log.
+    /// Describes this lag as the reason in a `Suspect` command.
     pub fn suspicion_reason(&self, now: Duration) -> String {
         let Self { port, from_node: from, to_node: to, .. } = self;
         format!("it is heard, but {} (TCP port {port} from {from} to {to} may be closed)", self.describe(now))
     }
 
     fn describe(&self, now: Duration) -> String {
-        let phrase = match self.cause {
+        let cause_text = match self.cause {
             LagCause::NoLeader | LagCause::Behind => "has not followed the log for",
             LagCause::LeaderUnreachable => "has not reached the leader for",
         };
-        format!("{phrase} {}", format_rough_duration(now.saturating_sub(self.since).as_millis() as u64))
+        format!("{cause_text} {}", format_rough_duration(now.saturating_sub(self.since).as_millis() as u64))
     }
 }
 
-/// What a node remembers about who keeps up.
+/// Tracks which nodes keep up with the log, including this node.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct LogProgressTracker {
     snapshot: ProgressSnapshot,
-    /// When `snapshot` was read, by this node's monotonic clock. Its wall clock may have jumped since then.
-    read_at: Duration,
+    /// When `snapshot` was read, by this node's monotonic clock. The wall clock is not used, because it may jump.
+    snapshot_read_at: Duration,
     leaderless_since: Option<Duration>,
-    /// The leader and the term that `undelivered_proposals` is about.
+    /// The current leader. `undelivered_proposals` is reset when the leader or the term changes.
     leader: Option<NodeId>,
     term: u64,
     undelivered_proposals: Option<UndeliveredProposals>,
     /// Since when a majority of the voters says that it follows one leader.
-    majority_since: Option<Duration>,
-    behind: BTreeMap<NodeId, CatchUpGoal>,
-    /// Since when each peer has been heard without a gap.
+    majority_follows_since: Option<Duration>,
+    catch_up_goals: BTreeMap<NodeId, CatchUpGoal>,
+    /// For each node: since when its heartbeats have arrived without interruption.
     heard_since: BTreeMap<NodeId, Duration>,
     is_lost: bool,
 }
 
-/// The first and the last proposal that reached no leader, since the last one that did.
+/// An unbroken series of proposals that reached no leader: when the first and the latest of them failed.
 #[derive(Debug, Clone, Copy)]
 struct UndeliveredProposals {
     first_at: Duration,
     last_at: Duration,
 }
 
-/// What a node that is behind must apply: the index that a majority had applied when the lag began.
+/// The log index that a lagging node must apply to count as caught up. A majority had applied this index when the lag
+/// began.
 #[derive(Debug, Clone, Copy)]
 struct CatchUpGoal {
     index: u64,
@@ -193,7 +198,7 @@ impl LogProgressTracker {
         }
     }
 
-    /// With a new leader, counts from the beginning whether this node reaches it.
+    /// Forgets the undelivered proposals when the leader or the term changes, because the new leader may be reachable.
     pub fn on_leadership(&mut self, leadership: &Leadership) {
         if leadership.leader != self.leader || leadership.term != self.term {
             self.leader = leadership.leader.clone();
@@ -204,12 +209,12 @@ impl LogProgressTracker {
 
     pub fn update_snapshot(&mut self, snapshot: ProgressSnapshot, now: Duration) {
         self.snapshot = snapshot;
-        self.read_at = now;
+        self.snapshot_read_at = now;
     }
 
-    /// Records which nodes keep up, and whether this one is lost.
+    /// Updates which nodes keep up with the log, and whether this node has lagged for so long that it counts as lost.
     pub fn update(&mut self, cx: &Context, out: &mut Output) {
-        // After a stall, this daemon does not know what happened in the meantime, so all periods begin again.
+        // A daemon that was stalled does not know what happened in the meantime, so all timers start again.
         let has_stalled = cx.is_in_stall_grace();
         if has_stalled {
             self.leaderless_since = None;
@@ -222,17 +227,17 @@ impl LogProgressTracker {
         }
         let follower_count = cx.leadership.voters.iter().filter(|voter| self.follows_leader(cx, voter)).count();
         if !has_stalled && cx.is_majority(follower_count) {
-            self.majority_since.get_or_insert(cx.now);
+            self.majority_follows_since.get_or_insert(cx.now);
         } else {
-            self.majority_since = None;
+            self.majority_follows_since = None;
         }
-        let previous = std::mem::take(&mut self.heard_since);
+        let previous_heard_since = std::mem::take(&mut self.heard_since);
         for name in cx.state.nodes.keys() {
             if !has_stalled && self.is_heard_or_self(cx, name) {
-                self.heard_since.insert(name.clone(), previous.get(name).copied().unwrap_or(cx.now));
+                self.heard_since.insert(name.clone(), previous_heard_since.get(name).copied().unwrap_or(cx.now));
             }
         }
-        self.behind = self.nodes_behind(cx);
+        self.catch_up_goals = self.nodes_behind(cx);
         let is_lost = self.fatal_lag(cx, cx.node()).is_some();
         if is_lost && !self.is_lost {
             out.log("this node does not follow the log any more, and others do: it goes on as without a quorum");
@@ -240,12 +245,13 @@ impl LogProgressTracker {
         self.is_lost = is_lost;
     }
 
-    /// Whether this node has not kept up for so long that the others decide without it.
+    /// Whether this node has lagged behind the log for so long that the other nodes decide without it.
     pub fn is_lost(&self) -> bool {
         self.is_lost
     }
 
-    /// What this node reports about itself in its heartbeats. None until all members can read it.
+    /// This node's progress in the log, for its heartbeats. None until the feature level says that all nodes can decode
+    /// it.
     pub fn own_progress(&self, cx: &Context) -> Option<LocalLogProgress> {
         if cx.state.feature_level < SECTIONS_LEVEL {
             return None;
@@ -263,19 +269,19 @@ impl LogProgressTracker {
         })
     }
 
-    /// Whether a peer has applied this entry, as far as its heartbeats say. True if it is not heard directly, because
-    /// then nothing says otherwise.
+    /// Whether a peer's heartbeats say that it has applied the log entry at `index`. Also true if this node receives no
+    /// heartbeats from the peer, because then nothing says otherwise.
     pub fn has_applied(&self, cx: &Context, peer: &NodeId, index: LogIndex) -> bool {
         let Some(peer) = self.snapshot.peers.get(peer) else { return true };
         peer.age > cx.suspect_after() || peer.progress.is_some_and(|progress| progress.applied >= index.0)
     }
 
-    /// Whether this node has a leader and has applied what most voters have. If its daemon stalled, most voters must
-    /// also have answered it since then.
+    /// Whether this node has a leader and has applied all entries that a majority of the voters has. After a stall of
+    /// this daemon, a majority must also have echoed a heartbeat that was sent after the stall.
     pub fn is_up_to_date(&self, cx: &Context) -> bool {
         cx.seq_after_stall.is_none_or(|seq| has_majority_echoed(cx, seq))
             && self.leaderless_since.is_none()
-            && !self.behind.contains_key(cx.node())
+            && !self.catch_up_goals.contains_key(cx.node())
             && !cx.is_recovering()
     }
 
@@ -285,13 +291,14 @@ impl LogProgressTracker {
         u128::from(progress.leaderless_ms.max(progress.proposals_stalled_ms)) <= MAX_ELECTION_TIME.as_millis()
     }
 
-    /// Why a node that is heard does not count as online. Always None for a node that the quorum depends on.
+    /// The lag of a node that has lagged for so long that it counts as lost, although its heartbeats arrive. Always
+    /// `None` if the other voters would have no quorum without that node.
     pub fn fatal_lag(&self, cx: &Context, name: &NodeId) -> Option<Lag> {
         let mut lags = self.lags(cx, name).into_iter();
         let (cause, since) = lags.find(|(cause, since)| self.has_lagged_too_long(cx, name, *cause, *since))?;
         let other_voters = cx.leadership.voters.iter().filter(|voter| *voter != name);
         let other_followers = other_voters.filter(|voter| self.follows_leader(cx, voter)).count();
-        if !cx.is_majority(other_followers) || !self.hears_the_leader(cx, name) || planted(Planted::HeardIsOnline) {
+        if !cx.is_majority(other_followers) || !self.hears_leader(cx, name) || planted(Planted::HeardIsOnline) {
             return None;
         }
         Some(Lag::new(cx, name, cause, since))
@@ -310,18 +317,18 @@ impl LogProgressTracker {
         [cx.isolated_since, self.leaderless_since].into_iter().flatten().min()
     }
 
-    /// The problem if most voters are heard but none of them leads.
-    pub fn no_leader_problem(&self, cx: &Context) -> Option<Problem> {
+    /// Returns a problem if heartbeats arrive from a majority of the voters but there is no leader.
+    pub fn no_leader_problem(&self, cx: &Context) -> Option<LocalProblem> {
         let hears_majority = cx.leadership.voters.len() > 1 && cx.is_majority(cx.heard_voter_count());
-        if self.is_leaderless(cx) && hears_majority && self.majority_since.is_none() {
-            return Some(Problem::NoLeader { port: port_of(cx, cx.node()) });
+        if self.is_leaderless(cx) && hears_majority && self.majority_follows_since.is_none() {
+            return Some(LocalProblem::NoLeader { port: port_of(cx, cx.node()) });
         }
         None
     }
 
-    /// The nodes that are heard but do not keep up, for people.
+    /// The nodes whose heartbeats arrive but that do not keep up with the log, for `hafen status`.
     pub fn lagging_nodes(&self, cx: &Context) -> Vec<Lag> {
-        let mut lagging = Vec::new();
+        let mut lagging_nodes = Vec::new();
         for (name, node) in &cx.state.nodes {
             // For a suspect node, the log already has the reason.
             if !matches!(node.membership, Membership::Online | Membership::Joining) {
@@ -329,10 +336,10 @@ impl LogProgressTracker {
             }
             let mut lags = self.lags(cx, name).into_iter();
             if let Some((cause, since)) = lags.find(|(_, since)| cx.elapsed(*since) >= SHOW_LAG_AFTER) {
-                lagging.push(Lag::new(cx, name, cause, since));
+                lagging_nodes.push(Lag::new(cx, name, cause, since));
             }
         }
-        lagging
+        lagging_nodes
     }
 
     fn recent_undelivered_proposals(&self, now: Duration) -> Option<UndeliveredProposals> {
@@ -347,26 +354,27 @@ impl LogProgressTracker {
         cx.leadership.leader.is_some() && !has_lost_majority
     }
 
-    /// The nodes that are heard and have not applied what a majority has, or had when their lag began.
+    /// The nodes whose heartbeats arrive but that have applied less than a majority has. Each node keeps its catch-up
+    /// goal until it has reached that goal.
     fn nodes_behind(&self, cx: &Context) -> BTreeMap<NodeId, CatchUpGoal> {
-        let mut behind = BTreeMap::new();
-        if self.majority_since.is_none() {
-            return behind;
+        let mut catch_up_goals = BTreeMap::new();
+        if self.majority_follows_since.is_none() {
+            return catch_up_goals;
         }
         let applied_indexes = cx.leadership.voters.iter().map(|voter| self.applied_index(cx, voter));
-        let Some(majority_index) = reached_by_majority(applied_indexes) else { return behind };
+        let Some(majority_index) = reached_by_majority(applied_indexes) else { return catch_up_goals };
         for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
             // A node that reports nothing has applied nothing.
             let applied = self.applied_index(cx, name).unwrap_or(0);
-            if let Some(goal) = self.behind.get(name)
+            if let Some(goal) = self.catch_up_goals.get(name)
                 && applied < goal.index
             {
-                behind.insert(name.clone(), *goal);
+                catch_up_goals.insert(name.clone(), *goal);
             } else if applied < majority_index {
-                behind.insert(name.clone(), CatchUpGoal { index: majority_index, behind_since: cx.now });
+                catch_up_goals.insert(name.clone(), CatchUpGoal { index: majority_index, behind_since: cx.now });
             }
         }
-        behind
+        catch_up_goals
     }
 
     /// What the heartbeats say about a peer, if its current boot is heard.
@@ -380,10 +388,10 @@ impl LogProgressTracker {
 
     /// Whether the current boot of a node is heard, or the node is this one.
     fn is_heard_or_self(&self, cx: &Context, name: &NodeId) -> bool {
-        if name == cx.node() { cx.own_node().is_some() } else { self.heard_peer(cx, name).is_some() }
+        if name == cx.node() { cx.own_node_state().is_some() } else { self.heard_peer(cx, name).is_some() }
     }
 
-    /// What a node, which may be this one, reports about itself.
+    /// The progress in the log that a node reports in its heartbeats. The node may be this one.
     fn progress_of(&self, cx: &Context, name: &NodeId) -> Option<ReportedLogProgress> {
         if name != cx.node() {
             return self.heard_peer(cx, name)?.progress;
@@ -395,49 +403,50 @@ impl LogProgressTracker {
         Some(self.progress_of(cx, name)?.applied)
     }
 
-    /// Since when a node does not keep up while a majority does, for each cause.
+    /// Each cause for which a node lags, with the time when that lag began. Empty while no majority follows a leader.
     fn lags(&self, cx: &Context, name: &NodeId) -> Vec<(LagCause, Duration)> {
         let mut lags = Vec::new();
-        let Some(majority_since) = self.majority_since else { return lags };
+        let Some(majority_follows_since) = self.majority_follows_since else { return lags };
         // When a node is heard again after a gap, its first reports are about the time of the gap. So count only from
         // when it is heard again.
         let Some(&heard_since) = self.heard_since.get(name) else { return lags };
-        let counts_from = majority_since.max(heard_since);
+        let earliest_lag_start = majority_follows_since.max(heard_since);
         let progress = self.progress_of(cx, name).unwrap_or_default();
         for (cause, duration_ms) in
             [(LagCause::NoLeader, progress.leaderless_ms), (LagCause::LeaderUnreachable, progress.proposals_stalled_ms)]
         {
             if duration_ms > 0 {
                 let since = cx.now.saturating_sub(Duration::from_millis(duration_ms.into()));
-                lags.push((cause, since.max(counts_from)));
+                lags.push((cause, since.max(earliest_lag_start)));
             }
         }
-        if let Some(goal) = self.behind.get(name) {
-            lags.push((LagCause::Behind, goal.behind_since.max(counts_from)));
+        if let Some(goal) = self.catch_up_goals.get(name) {
+            lags.push((LagCause::Behind, goal.behind_since.max(earliest_lag_start)));
         }
         lags
     }
 
-    /// Whether a lag has lasted so long that the node is lost. The time before its last join does not count.
+    /// Whether a lag has lasted so long that the node counts as lost. The time before the node last joined the cluster
+    /// does not count.
     fn has_lagged_too_long(&self, cx: &Context, name: &NodeId, cause: LagCause, since: Duration) -> bool {
-        let limit = match cause {
+        let allowed_lag = match cause {
             LagCause::NoLeader | LagCause::LeaderUnreachable => LOST_AFTER,
             LagCause::Behind => self.allowed_time_behind(cx, name),
         };
-        cx.elapsed(since).min(cx.joins.time_since_join(name, cx.now)) >= limit.max(cx.suspect_after())
+        cx.elapsed(since).min(cx.joins.time_since_join(name, cx.now)) >= allowed_lag.max(cx.suspect_after())
     }
 
-    /// How long a node may be behind. A daemon that has just started gets more time: it may have to read the whole log,
-    /// or to end what an earlier daemon left.
+    /// How long a node may lag behind the log. A daemon that has just started gets more time: it may have to read the
+    /// whole log, or to finish operations that the previous daemon left running.
     fn allowed_time_behind(&self, cx: &Context, name: &NodeId) -> Duration {
         let joined_at = cx.state.nodes.get(name).map_or(0, |node| node.joined_at.0);
         let has_caught_up = self.applied_index(cx, name).is_some_and(|applied| applied >= joined_at);
         if has_caught_up { MAX_TIME_BEHIND } else { MAX_TIME_BEHIND.max(cx.join_grace()) }
     }
 
-    /// Whether a node hears the leader. If it does not, the link between these two has failed, and the other nodes may
-    /// still hear both.
-    fn hears_the_leader(&self, cx: &Context, name: &NodeId) -> bool {
+    /// Whether a node receives the leader's heartbeats. If not, perhaps only the link between these two has failed, and
+    /// the other nodes still reach both.
+    fn hears_leader(&self, cx: &Context, name: &NodeId) -> bool {
         if name == cx.node() {
             return cx.leadership.is_self || self.hears_a_leading_peer(cx);
         }
@@ -452,7 +461,8 @@ impl LogProgressTracker {
     }
 }
 
-/// Whether more than half of the voters have echoed this heartbeat number. This node counts as one of them.
+/// Whether more than half of the voters have echoed this node's heartbeat with the sequence number `seq`. This node
+/// counts as one of them.
 fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
     let mut echo_count = 0;
     for voter in &cx.leadership.voters {
@@ -464,8 +474,8 @@ fn has_majority_echoed(cx: &Context, seq: u64) -> bool {
     cx.is_majority(echo_count)
 }
 
-/// The highest value that more than half of the voters have reached, from one value per voter. None counts as the
-/// lowest value.
+/// Takes one value per voter, and returns the highest value that a majority of them has reached. `None` is lower than
+/// any value.
 fn reached_by_majority(values: impl Iterator<Item = Option<u64>>) -> Option<u64> {
     let mut values: Vec<Option<u64>> = values.collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
@@ -476,7 +486,7 @@ fn port_of(cx: &Context, node: &NodeId) -> u16 {
     cx.state.admitted.get(node).map_or(0, |admitted| admitted.port)
 }
 
-/// A time in its largest useful unit.
+/// Formats a duration as a whole number of seconds, minutes, hours or days.
 fn format_rough_duration(ms: u64) -> String {
     match ms / 1_000 {
         seconds @ 0..120 => format!("{seconds} s"),

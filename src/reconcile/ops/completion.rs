@@ -1,4 +1,5 @@
-//! What the end of an operation means: a command for the log, a further operation, or nothing.
+//! Handles the end of an operation under a claim: it leads to a command for the log, to a further operation, or to
+//! nothing.
 
 use super::monitors::reading_matches_claim;
 use super::{ClaimOp, ClaimOps, OpStage, release_command};
@@ -11,9 +12,9 @@ use hafen_model::planted::{Planted, planted};
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus};
 use hafen_state::{Claim, ClaimKey, Command, FailureKind, NoticeAnswer, OpReport, Phase, SECTIONS_LEVEL};
 
-/// The end of an operation that another part of the node must handle.
+/// The result of an operation that `Node` must pass on to `Reprobes` or `Isolation`.
 pub(crate) enum FollowUp {
-    /// A probe of a claim that a failure blocks has ended.
+    /// A probe has ended for an instance whose claim is blocked by a failure.
     BlockedClaimProbed {
         key: ClaimKey,
         outcome: AgentOutcome,
@@ -22,11 +23,12 @@ pub(crate) enum FollowUp {
     UncommittedStart(UncommittedOp),
 }
 
-/// A start or a stop without a commit that has ended.
+/// A finished start or stop that the log does not know about, because it began without a quorum.
 pub(crate) struct UncommittedOp {
     pub key: ClaimKey,
     pub claim: Claim,
-    /// A stop has succeeded only if a probe has seen the instance stopped.
+    /// Whether the operation succeeded. A stop counts as successful only if a probe has then found the instance
+    /// stopped.
     pub succeeded: bool,
 }
 
@@ -48,45 +50,48 @@ impl ClaimOps {
         outcome: AgentOutcome,
         out: &mut Output,
     ) -> Option<FollowUp> {
-        let finished = self.take_finished_op(cx, id, outcome)?;
-        let FinishedOp { key, op, claim, outcome } = &finished;
+        let finished_op = self.take_finished_op(cx, id, outcome)?;
+        let FinishedOp { key, op, claim, outcome } = &finished_op;
         if outcome.status != ExecStatus::NotRun || planted(Planted::NotRunFails) {
             self.exec_retries.record_executed(key, op.kind, op.epoch);
-        } else if self.retry_later(cx, file_sets, &finished, out) {
+        } else if self.retry_later(cx, file_sets, &finished_op, out) {
             return None;
         } else if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
             // An earlier start under this claim did run, so the instance must be stopped.
-            self.queue_report(&finished, cx.advance_command(key, op.epoch, Phase::Stopping));
+            self.queue_report(&finished_op, cx.advance_phase_command(key, op.epoch, Phase::Stopping));
             return None;
         }
         match op.kind {
-            ActionKind::Stop => return self.finish_stop(cx, &finished, out),
-            ActionKind::Probe => return self.finish_probe(cx, &finished, out),
+            ActionKind::Stop => return self.finish_stop(cx, &finished_op, out),
+            ActionKind::Probe => return self.finish_probe(cx, &finished_op, out),
             ActionKind::Start if claim.phase == Phase::Running => {
-                return Some(FollowUp::UncommittedStart(finished.as_uncommitted(outcome.succeeded(ActionKind::Start))));
+                return Some(FollowUp::UncommittedStart(
+                    finished_op.as_uncommitted(outcome.succeeded(ActionKind::Start)),
+                ));
             }
             ActionKind::Monitor => {
                 self.monitors.on_finished(cx, key, claim);
-                if !reading_matches_claim(claim, outcome.monitor_result()) || finished.is_awaited_monitor(cx) {
-                    self.queue_report(&finished, finished.report_command(cx));
+                if !reading_matches_claim(claim, outcome.monitor_result()) || finished_op.is_awaited_monitor(cx) {
+                    self.queue_report(&finished_op, finished_op.report_command(cx));
                 }
             }
-            ActionKind::Notify => self.queue_report(&finished, finished.notified_command(cx)?),
+            ActionKind::Notify => self.queue_report(&finished_op, finished_op.notified_command(cx)?),
             ActionKind::Start
             | ActionKind::Promote
             | ActionKind::Demote
             | ActionKind::MigrateTo
             | ActionKind::MigrateFrom
-            | ActionKind::Reload => self.queue_report(&finished, finished.report_command(cx)),
+            | ActionKind::Reload => self.queue_report(&finished_op, finished_op.report_command(cx)),
         }
         None
     }
 
-    /// Removes the operation from the running ones. None: this node no longer has the claim, so the end means nothing.
+    /// Removes the finished operation and returns it with its claim. Returns `None` if the operation is unknown or this
+    /// node no longer holds the claim.
     fn take_finished_op<'a>(&mut self, cx: &'a Context, id: OpId, mut outcome: AgentOutcome) -> Option<FinishedOp<'a>> {
-        let (key, _) = self.running.iter().find(|(_, op)| op.agent_op() == Some(id))?;
+        let (key, _) = self.current_ops.iter().find(|(_, op)| op.agent_op() == Some(id))?;
         let key = key.clone();
-        let op = self.running.remove(&key)?;
+        let op = self.current_ops.remove(&key)?;
         if planted(Planted::LeftoversReleased) && outcome.status == ExecStatus::Lingering {
             outcome.status = ExecStatus::Exited(if op.is_verifying_stop() { 7 } else { 0 });
         }
@@ -99,10 +104,10 @@ impl ClaimOps {
         &mut self,
         cx: &Context,
         file_sets: &FileSetScheduler,
-        finished: &FinishedOp<'_>,
+        finished_op: &FinishedOp<'_>,
         out: &mut Output,
     ) -> bool {
-        let FinishedOp { key, op, claim, outcome } = finished;
+        let FinishedOp { key, op, claim, outcome } = finished_op;
         let error = outcome.output.lines().last().unwrap_or_default();
         let failing_since = self.exec_retries.record_failure(key, op.kind, claim.epoch, error, cx.now);
         if failing_since == cx.now {
@@ -110,13 +115,14 @@ impl ClaimOps {
         }
         if op.kind == ActionKind::Monitor {
             self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
-            // The log must not wait for this monitor, because the primary may still be taking writes.
-            if finished.is_awaited_monitor(cx) {
-                self.queue_report(finished, finished.report_command(cx));
+            // The cluster waits for this monitor of the primary. Report now that it could not be run, because the
+            // primary may still be taking writes.
+            if finished_op.is_awaited_monitor(cx) {
+                self.queue_report(finished_op, finished_op.report_command(cx));
             }
             return true;
         }
-        // If the log already has this failure, each further report would only cost an entry.
+        // The log already records this failure, so only retry. Another report would waste a log entry.
         if claim
             .failure
             .as_ref()
@@ -124,7 +130,8 @@ impl ClaimOps {
         {
             return true;
         }
-        // Further tries would not change the files, and another node may be able to start the service.
+        // The rendered files of the resource are unusable here, and retries would not change that. Report the failure,
+        // so that another node can start the service.
         if op.kind == ActionKind::Start && file_sets.has_unusable_files(&key.instance.resource) {
             return false;
         }
@@ -133,52 +140,53 @@ impl ClaimOps {
 
     /// Handles the end of a stop, or of the probe after it. A claim is released only after a probe has seen the
     /// instance stopped.
-    fn finish_stop(&mut self, cx: &Context, finished: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
-        let FinishedOp { key, op, claim, outcome } = finished;
+    fn finish_stop(&mut self, cx: &Context, finished_op: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
+        let FinishedOp { key, op, claim, outcome } = finished_op;
         let stop_succeeded = !op.is_verifying_stop() && outcome.succeeded(ActionKind::Stop);
         let is_proven_stopped = op.is_verifying_stop() && outcome.monitor_result().proves_stopped();
-        // A stop that began without a commit also ends without one, even if the quorum came back in the meantime.
-        let is_uncommitted = op.began_isolated || cx.is_isolated() || claim.phase != Phase::Stopping;
+        // A stop that began without a quorum is not reported to the log, even if the quorum has come back in the
+        // meantime.
+        let is_uncommitted = op.began_without_quorum || cx.is_isolated() || claim.phase != Phase::Stopping;
         if is_uncommitted && !stop_succeeded {
-            return Some(FollowUp::UncommittedStop(finished.as_uncommitted(is_proven_stopped)));
+            return Some(FollowUp::UncommittedStop(finished_op.as_uncommitted(is_proven_stopped)));
         }
         if is_proven_stopped || (stop_succeeded && planted(Planted::ReleasedUnseen)) {
-            self.queue_report(finished, release_command(cx, key, claim));
+            self.queue_report(finished_op, release_command(cx, key, claim));
         } else if stop_succeeded {
             let definition = cx.state.definitions.get(&claim.definition)?;
             let probe = AgentCall::under_claim(key, claim, ActionKind::Probe, definition).run(cx, out);
-            self.running.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
+            self.current_ops.insert(key.clone(), ClaimOp { stage: OpStage::VerifyingStop(probe), ..op.clone() });
         } else {
-            self.queue_report(finished, finished.report_command(cx));
+            self.queue_report(finished_op, finished_op.report_command(cx));
         }
         None
     }
 
-    fn finish_probe(&mut self, cx: &Context, finished: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
-        let FinishedOp { key, claim, outcome, .. } = finished;
+    fn finish_probe(&mut self, cx: &Context, finished_op: &FinishedOp<'_>, out: &mut Output) -> Option<FollowUp> {
+        let FinishedOp { key, claim, outcome, .. } = finished_op;
         if claim.failure.as_ref().is_some_and(|failure| failure.blocked) {
             return Some(FollowUp::BlockedClaimProbed { key: key.clone(), outcome: outcome.clone() });
         }
-        let precedes_stop = claim.phase == Phase::Stopping;
-        if precedes_stop && !outcome.monitor_result().proves_stopped() {
+        let is_probe_before_stop = claim.phase == Phase::Stopping;
+        if is_probe_before_stop && !outcome.monitor_result().proves_stopped() {
             self.start_without_commit(cx, key, claim, ActionKind::Stop, out);
-        } else if precedes_stop && claim.never_arrived() {
-            self.queue_report(finished, release_command(cx, key, claim));
+        } else if is_probe_before_stop && claim.never_arrived() {
+            self.queue_report(finished_op, release_command(cx, key, claim));
         } else {
-            self.queue_report(finished, finished.report_command(cx));
+            self.queue_report(finished_op, finished_op.report_command(cx));
         }
         None
     }
 
-    /// Keeps the instance busy until the log has answered this command.
-    fn queue_report(&mut self, finished: &FinishedOp<'_>, command: Command) {
-        self.running
-            .insert(finished.key.clone(), ClaimOp { stage: OpStage::reporting(command), ..finished.op.clone() });
+    /// Queues the command as the operation's report. The instance stays busy until the log accepts or refuses it.
+    fn queue_report(&mut self, finished_op: &FinishedOp<'_>, command: Command) {
+        self.current_ops
+            .insert(finished_op.key.clone(), ClaimOp { stage: OpStage::reporting(command), ..finished_op.op.clone() });
     }
 }
 
 impl ClaimOp {
-    /// The run of an agent that this operation waits for.
+    /// The id of the agent run that this operation waits for. None: the agent has already ended.
     fn agent_op(&self) -> Option<OpId> {
         match self.stage {
             OpStage::Running(id) | OpStage::VerifyingStop(id) => Some(id),
@@ -196,7 +204,7 @@ impl FinishedOp<'_> {
         UncommittedOp { key: self.key.clone(), claim: self.claim.clone(), succeeded }
     }
 
-    /// Whether the log waits for the result of this monitor, whatever that result is.
+    /// Whether the cluster waits for this monitor, so that its result must be reported even if it is a success.
     fn is_awaited_monitor(&self, cx: &Context) -> bool {
         let awaited_since = [cx.state.unsettled_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
         awaited_since.into_iter().flatten().any(|since| since <= self.op.began_index)
@@ -233,7 +241,8 @@ impl FinishedOp<'_> {
         }
         if op.is_verifying_stop() {
             report.text = format!("the stop ended, but a probe still says {:?}", outcome.monitor_result());
-            // For a probe, 0 means that the instance runs. In the report of a stop it would mean success.
+            // The probe's exit code 0 means "still running". The report is about the stop, where 0 would mean success,
+            // so report 1 instead.
             if outcome.status == ExecStatus::Exited(0) {
                 report.status = ExecStatus::Exited(1);
             }
@@ -242,7 +251,8 @@ impl FinishedOp<'_> {
     }
 }
 
-/// The status for a report. Nodes with older versions do not know the newer statuses.
+/// The status to put into a report. While nodes with older versions are in the cluster, a status that they cannot
+/// decode is replaced by `Failed`.
 fn compatible_status(cx: &Context, status: ExecStatus) -> ExecStatus {
     if status.min_storage_format() > 2 && cx.state.feature_level < SECTIONS_LEVEL {
         return ExecStatus::Failed;

@@ -1,16 +1,17 @@
-//! Operations that could not be run. They are tried again until their time-out has passed.
+//! Retries of operations whose agent could not be executed at all. They are retried until their time-out has passed.
 //!
 //! Input: results with [`hafen_model::ExecStatus::NotRun`]. Output: since when an operation cannot be run, and until
 //! when its instance waits for the next try.
 
 use crate::context::Context;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use hafen_model::{ActionKind, Epoch};
 use hafen_state::{ClaimKey, State};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The pause between two tries. A cause that has gone, such as a missing mount, is noticed within this time.
+/// The delay between two tries to execute an agent. So a repair, such as mounting a missing file system, takes effect
+/// within this time.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// If an operation cannot be run for longer than this, the status shows it.
 const SHOW_PROBLEM_AFTER: Duration = Duration::from_secs(5);
@@ -18,7 +19,7 @@ const SHOW_PROBLEM_AFTER: Duration = Duration::from_secs(5);
 #[derive(Debug, Clone, Default)]
 pub(super) struct ExecRetries {
     retries: BTreeMap<ClaimKey, ExecRetry>,
-    /// Claims whose start was run at least once, whatever its result was.
+    /// The claims whose start action was executed at least once, with any result.
     executed_starts: BTreeMap<ClaimKey, Epoch>,
 }
 
@@ -27,13 +28,13 @@ struct ExecRetry {
     kind: ActionKind,
     epoch: Epoch,
     failing_since: Duration,
-    /// None: the operation may be tried now.
+    /// When the next try is due. None: the operation may be tried now.
     retry_at: Option<Duration>,
     error: String,
 }
 
 impl ExecRetries {
-    /// Ends the pauses that are over.
+    /// Removes the retry delays that have expired.
     pub fn expire_delays(&mut self, now: Duration) {
         for retry in self.retries.values_mut() {
             retry.retry_at.take_if(|at| *at <= now);
@@ -50,7 +51,7 @@ impl ExecRetries {
         self.retries.values().filter_map(|retry| retry.retry_at).min()
     }
 
-    /// An operation could be run, so the tries are over.
+    /// Records that the agent was executed, which ends the retries for this instance.
     pub fn record_executed(&mut self, key: &ClaimKey, kind: ActionKind, epoch: Epoch) {
         self.retries.remove(key);
         if kind == ActionKind::Start {
@@ -58,8 +59,8 @@ impl ExecRetries {
         }
     }
 
-    /// Whether a start was run for this claim. Then the instance may run, even if its report was lost and no start can
-    /// be run now.
+    /// Whether the start action was executed under this claim. If so, the instance may be running, even if the report
+    /// was lost and the agent cannot be executed now.
     pub fn was_start_executed(&self, key: &ClaimKey, epoch: Epoch) -> bool {
         self.executed_starts.get(key) == Some(&epoch)
     }
@@ -92,12 +93,12 @@ impl ExecRetries {
         failing_since
     }
 
-    /// The operations that could not be run for a while.
-    pub fn problems(&self, cx: &Context) -> Vec<Problem> {
+    /// One problem for each operation whose agent could not be executed for [`SHOW_PROBLEM_AFTER`] or longer.
+    pub fn problems(&self, cx: &Context) -> Vec<LocalProblem> {
         let mut problems = Vec::new();
         for (key, retry) in &self.retries {
             if cx.elapsed(retry.failing_since) >= SHOW_PROBLEM_AFTER {
-                problems.push(Problem::AgentNotRun {
+                problems.push(LocalProblem::AgentNotRun {
                     key: key.clone(),
                     action: retry.kind,
                     error: retry.error.clone(),

@@ -1,8 +1,8 @@
 //! Operations under claims: start, stop, promote, demote, reload, migrate, notify, and the monitors of running
 //! instances.
 //!
-//! An instance has only one operation at a time. After an operation has ended, it is reported until the log has
-//! answered. Until then nothing else is done to that instance.
+//! An instance has only one operation at a time. When an operation has ended, its report is proposed until the log
+//! accepts or refuses it. Until then nothing else is done to that instance.
 
 mod completion;
 mod exec_retries;
@@ -12,14 +12,14 @@ mod notices;
 mod steps;
 
 pub(crate) use completion::{FollowUp, UncommittedOp};
-pub(crate) use steps::StepConditions;
+pub(crate) use steps::StepGuards;
 
 use crate::OpId;
 use crate::agent_call::{AgentCall, NoticeRound};
 use crate::context::Context;
 use crate::isolation::Isolation;
 use crate::output::Output;
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use crate::proposals::Proposals;
 use exec_retries::ExecRetries;
 use hafen_model::planted::{Planted, planted};
@@ -33,7 +33,7 @@ use std::time::Duration;
 /// The operations of this node on the instances that it has claimed.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ClaimOps {
-    running: BTreeMap<ClaimKey, ClaimOp>,
+    current_ops: BTreeMap<ClaimKey, ClaimOp>,
     monitors: Monitors,
     exec_retries: ExecRetries,
     migrations: Migrations,
@@ -43,13 +43,14 @@ pub(crate) struct ClaimOps {
 struct ClaimOp {
     epoch: Epoch,
     kind: ActionKind,
-    /// The last entry that this node had applied when the operation began.
+    /// The index of the last log entry that this node had applied when the operation began.
     began_index: LogIndex,
-    /// For a `notify`: the notice and its stage.
+    /// Only for the action `notify`: which announced operation it is about, and whether it comes before or after that
+    /// operation.
     notice_round: Option<NoticeRound>,
-    /// The operation began without a quorum, so no commit asked for it.
-    began_isolated: bool,
-    /// The operation's time-out. If the operation cannot be run, it is also tried again for this long.
+    /// Whether the operation began while this node had no quorum. The log then has no record of it.
+    began_without_quorum: bool,
+    /// The operation's time-out. If the agent cannot be run at all, the operation is retried for this long.
     timeout: Duration,
     stage: OpStage,
 }
@@ -59,7 +60,7 @@ enum OpStage {
     Running(OpId),
     /// The stop has ended. A probe checks that the instance is stopped.
     VerifyingStop(OpId),
-    /// The operation has ended. Its report is proposed until the log has answered.
+    /// The operation has ended. Its report is proposed until the log accepts or refuses it.
     Reporting {
         command: Box<Command>,
         is_proposed: bool,
@@ -88,42 +89,43 @@ impl ClaimOp {
 
 impl ClaimOps {
     pub fn is_idle(&self) -> bool {
-        self.running.is_empty()
+        self.current_ops.is_empty()
     }
 
     /// Whether no operation on this instance is under way.
-    pub fn is_free(&self, key: &ClaimKey) -> bool {
-        !self.running.contains_key(key)
+    pub fn is_instance_idle(&self, key: &ClaimKey) -> bool {
+        !self.current_ops.contains_key(key)
     }
 
-    /// Whether a stop without a commit may begin: no agent works on this instance or waits for its next try, and no
-    /// release is under way.
+    /// Whether this instance may be stopped now without a quorum. No agent may be running for it or waiting for a
+    /// retry, and no release of its claim may be pending.
     pub fn may_stop_in_isolation(&self, key: &ClaimKey) -> bool {
-        let is_agent_running = self.running.get(key).is_some_and(|op| op.report().is_none());
+        let is_agent_running = self.current_ops.get(key).is_some_and(|op| op.report().is_none());
         !is_agent_running && !self.is_releasing(key) && !self.exec_retries.is_waiting(key)
     }
 
     /// Whether a probe has seen this instance stopped, and only the commit of its release is missing.
     pub fn is_releasing(&self, key: &ClaimKey) -> bool {
-        matches!(self.running.get(key).and_then(ClaimOp::report), Some(Command::Release { .. }))
+        matches!(self.current_ops.get(key).and_then(ClaimOp::report), Some(Command::Release { .. }))
     }
 
     /// Whether a monitor has found a failure of this instance that could not be reported yet.
     pub fn has_unreported_failure(&self, key: &ClaimKey) -> bool {
-        let Some(op) = self.running.get(key) else { return false };
+        let Some(op) = self.current_ops.get(key) else { return false };
         if op.kind != ActionKind::Monitor {
             return false;
         }
         match op.report() {
-            // A primary also reports that it is healthy, if a replica is in doubt.
+            // A primary's monitor is also reported when it succeeds, while it is unclear whether a replica is in sync.
+            // Such a report is not a failure.
             Some(Command::Report(report)) => report.reading != Some(MonitorResult::RunningPromoted),
             Some(_) => true,
             None => false,
         }
     }
 
-    /// Whether no start was ever run for this claim, so that there is nothing to stop. False if an earlier daemon had
-    /// the claim, because it may have run a start.
+    /// Whether the agent's start never ran under this claim, so that there is nothing to stop. False if an earlier
+    /// daemon process had the claim, because that process may have run the start.
     pub fn was_never_started(&self, key: &ClaimKey, claim: &Claim) -> bool {
         let is_fresh_claim = claim.phase == Phase::Starting && claim.granted_at == claim.changed_at;
         is_fresh_claim
@@ -131,19 +133,19 @@ impl ClaimOps {
             && !self.exec_retries.was_start_executed(key, claim.epoch)
     }
 
-    /// When the next monitor that could run is due, or the next try of an operation.
+    /// When this node must next run a monitor or retry an operation.
     pub fn next_due(&self, isolation: &Isolation, proposals: &Proposals) -> Option<Duration> {
-        let next_monitor = self
-            .monitors
-            .next_due(|key| self.is_free(key) && !isolation.has_stopped(key) && !proposals.is_claim_pending(key));
+        let next_monitor = self.monitors.next_due(|key| {
+            self.is_instance_idle(key) && !isolation.has_stopped(key) && !proposals.is_claim_pending(key)
+        });
         [next_monitor, self.exec_retries.next_due()].into_iter().flatten().min()
     }
 
-    pub fn problems(&self, cx: &Context) -> Vec<Problem> {
+    pub fn problems(&self, cx: &Context) -> Vec<LocalProblem> {
         self.exec_retries.problems(cx)
     }
 
-    /// Ends the pauses between tries that are over.
+    /// Removes the retry delays that have expired.
     pub fn expire_delays(&mut self, now: Duration) {
         self.exec_retries.expire_delays(now);
     }
@@ -153,40 +155,40 @@ impl ClaimOps {
         self.monitors.make_due(instance, now);
     }
 
-    /// The log has answered a report, so the operation is over. If the report was refused, the state has changed in the
-    /// meantime.
+    /// Ends the operation on this instance, because the log has accepted or refused its report. A refusal means that
+    /// the state has changed in the meantime, so the report is not repeated.
     pub fn on_report_answered(&mut self, key: &ClaimKey) {
-        if self.running.get(key).is_some_and(ClaimOp::is_report_proposed) {
-            self.running.remove(key);
+        if self.current_ops.get(key).is_some_and(ClaimOp::is_report_proposed) {
+            self.current_ops.remove(key);
         }
     }
 
-    /// The proposal of a report has failed, so it is proposed again.
+    /// Marks the report of an operation to be proposed again, because its proposal has failed.
     pub fn on_report_failed(&mut self, key: &ClaimKey) {
-        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.running.get_mut(key) {
+        if let Some(ClaimOp { stage: OpStage::Reporting { is_proposed, .. }, .. }) = self.current_ops.get_mut(key) {
             *is_proposed = false;
         }
     }
 
-    /// Forgets the claims that this node does not have in the newest state.
+    /// Drops the reports, monitors and retries of claims that this node no longer holds.
     pub fn on_committed(&mut self, cx: &Context, out: &mut Output) {
         self.retain_claims(|key, epoch| holds_claim(cx, key, epoch), out);
         self.exec_retries.forget_ended_claims(&cx.state);
     }
 
-    /// Drops all reports and monitors. Operations that still run are kept until they end.
+    /// Drops all pending reports and all monitors. Operations whose agents still run are tracked until they end.
     pub fn forget_all_claims(&mut self, out: &mut Output) {
         self.retain_claims(|_, _| false, out);
     }
 
     fn retain_claims(&mut self, is_held: impl Fn(&ClaimKey, Epoch) -> bool, out: &mut Output) {
-        self.running.retain(|key, op| is_held(key, op.epoch) || op.report().is_none());
+        self.current_ops.retain(|key, op| is_held(key, op.epoch) || op.report().is_none());
         self.monitors.retain_claims(is_held, out);
     }
 
     /// Proposes the reports of the operations that have ended.
     pub fn propose_reports(&mut self, out: &mut Output) {
-        for (key, op) in &mut self.running {
+        for (key, op) in &mut self.current_ops {
             if let OpStage::Reporting { command, is_proposed } = &mut op.stage
                 && !*is_proposed
             {
@@ -195,7 +197,8 @@ impl ClaimOps {
         }
     }
 
-    /// Runs the monitors that the log waits for, on replicas whose maintenance has just ended.
+    /// Runs a monitor on each replica whose maintenance has just ended. The cluster waits for the results of these
+    /// monitors.
     pub fn run_awaited_monitors(&mut self, cx: &Context, out: &mut Output) {
         if cx.state.awaited_monitors.is_empty() || cx.is_isolated() {
             return;
@@ -207,19 +210,19 @@ impl ClaimOps {
         }
     }
 
-    /// Runs a monitor outside its schedule, if the instance is free and the result could be proposed.
+    /// Runs an unscheduled monitor, unless the instance is busy or commands about its claim are in backoff.
     pub fn start_extra_monitor(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
-        if self.is_free(key) && !out.proposals.is_claim_backing_off(key) {
+        if self.is_instance_idle(key) && !out.proposals.is_claim_backing_off(key) {
             self.start(cx, key, claim, ActionKind::Monitor, out);
         }
     }
 
-    /// Runs the recurring monitors of all running instances, and has their processes watched.
+    /// Runs the recurring monitors of all running instances, and asks the daemon to watch their processes.
     pub fn run_monitors(&mut self, cx: &Context, isolation: &Isolation, out: &mut Output) {
         self.monitors.pause_or_drop_inactive(cx);
         for (key, claim) in cx.local_claims() {
             self.monitors.update_schedule(cx, key, claim, out);
-            if self.is_free(key) && !isolation.has_stopped(key) && self.monitors.select_due(cx, key, claim) {
+            if self.is_instance_idle(key) && !isolation.has_stopped(key) && self.monitors.select_due(cx, key, claim) {
                 self.start(cx, key, claim, ActionKind::Monitor, out);
             }
         }
@@ -242,12 +245,15 @@ impl ClaimOps {
         if out.proposals.is_claim_pending(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
-        let call =
-            AgentCall { is_deep: self.monitors.is_deep(key), ..AgentCall::under_claim(key, claim, kind, definition) };
+        let call = AgentCall {
+            is_deep_monitor: self.monitors.is_deep(key),
+            ..AgentCall::under_claim(key, claim, kind, definition)
+        };
         self.run_agent(cx, claim, &call, out);
     }
 
-    /// Starts or stops an instance without waiting for a commit. No release of this claim may be under way.
+    /// Starts or stops an instance without recording that in the log first. The caller must ensure that no release of
+    /// this claim is pending.
     pub fn start_without_commit(
         &mut self,
         cx: &Context,
@@ -261,8 +267,9 @@ impl ClaimOps {
         }
     }
 
-    /// Releases a blocked claim whose instance a probe has seen stopped. The release is proposed until the log answers,
-    /// and nothing else runs under the claim meanwhile, even if a commit unblocks it.
+    /// Releases a claim that a failure has blocked, after a probe has found its instance stopped. The release is
+    /// proposed until the log accepts or refuses it. Meanwhile nothing else runs under the claim, even if the block is
+    /// lifted.
     pub fn release(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
         self.report_without_agent(cx, key, claim, ActionKind::Stop, release_command(cx, key, claim));
         self.propose_reports(out);
@@ -274,14 +281,15 @@ impl ClaimOps {
             kind: call.kind,
             began_index: cx.state.index,
             notice_round: call.notice_round,
-            began_isolated: cx.is_isolated(),
+            began_without_quorum: cx.is_isolated(),
             timeout: call.timeout(&cx.state),
             stage: OpStage::Running(call.run(cx, out)),
         };
-        self.running.insert(call.key.clone(), op);
+        self.current_ops.insert(call.key.clone(), op);
     }
 
-    /// Treats a command as the report of an operation, although no agent ran.
+    /// Queues a command as if it were the report of a finished operation, although no agent ran. The instance stays
+    /// busy until the log accepts or refuses the command.
     fn report_without_agent(
         &mut self,
         cx: &Context,
@@ -295,15 +303,15 @@ impl ClaimOps {
             kind,
             began_index: cx.state.index,
             notice_round: None,
-            began_isolated: false,
+            began_without_quorum: false,
             timeout: OperationSettings::DEFAULT_TIMEOUT,
             stage: OpStage::reporting(command),
         };
-        self.running.insert(key.clone(), op);
+        self.current_ops.insert(key.clone(), op);
     }
 }
 
-/// Whether exactly this incarnation has the claim with this epoch.
+/// Whether this run of the daemon holds the claim, and the claim still has this epoch.
 fn holds_claim(cx: &Context, key: &ClaimKey, epoch: Epoch) -> bool {
     cx.state.claims.get(key).is_some_and(|claim| claim.epoch == epoch && claim.incarnation == *cx.incarnation())
 }

@@ -1,7 +1,7 @@
 //! The recurring monitors of running instances.
 //!
-//! An instance may have a second monitor that checks more deeply and runs less often. Only one of the two runs at a
-//! time. The deep one sees all that the usual one sees, so it counts as a run of both.
+//! An instance may have a second, deep monitor that checks more thoroughly and runs less often. Only one of the two
+//! runs at a time. The deep monitor covers the regular one, so its run counts for both.
 
 use crate::Effect;
 use crate::agent_call::{monitor_depths, monitor_for_role};
@@ -12,40 +12,40 @@ use hafen_state::{Claim, ClaimKey, Phase};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// When a process of an instance ends, its monitor runs at once, but not sooner than this after the last monitor.
+/// The minimum time between the end of a monitor and an extra monitor, which runs when a process of the instance dies.
 const MIN_MONITOR_GAP: Duration = Duration::from_millis(100);
-/// The due time of a monitor that is switched off, or whose instance has failed.
-const PAUSED: Duration = Duration::MAX;
+/// A due time that is never reached. It marks a monitor that is switched off, or whose instance has failed.
+const NEVER_DUE: Duration = Duration::MAX;
 
 /// When each instance on this node is monitored next.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Monitors {
     schedules: BTreeMap<ClaimKey, MonitorSchedule>,
-    /// Instances whose processes are being watched.
-    watched: BTreeMap<ClaimKey, Epoch>,
+    /// The instances whose processes the daemon watches, each with the epoch of its claim.
+    watched_instances: BTreeMap<ClaimKey, Epoch>,
 }
 
 #[derive(Debug, Clone)]
 struct MonitorSchedule {
     epoch: Epoch,
     due_at: Duration,
-    /// When the deep monitor is due. None: there is none, or the instance has failed.
+    /// When the deep monitor is due. None: the resource has no deep monitor, or the instance has failed.
     deep_due_at: Option<Duration>,
-    /// Whether the deep monitor runs now, or was the last to run.
-    is_deep: bool,
+    /// Whether the current or latest run is the deep monitor rather than the regular one.
+    is_deep_monitor: bool,
     last_finished_at: Duration,
 }
 
 impl MonitorSchedule {
-    /// An instance is monitored at once if an earlier daemon started it or a probe found it. The first monitors of all
-    /// others are spread over the interval.
+    /// Schedules the first monitor of an instance. It is due at once if an earlier daemon started the instance or a
+    /// probe found it. Otherwise it is delayed by a part of the interval, so that monitors are spread out.
     fn new(key: &ClaimKey, claim: &Claim, interval: Duration, now: Duration) -> Self {
-        let is_immediate = claim.granted_at == claim.changed_at || claim.incarnation.counter > 1;
-        let due_at = if is_immediate { now } else { now + interval.mul_f64(jitter_fraction(key, claim.epoch)) };
-        Self { epoch: claim.epoch, due_at, deep_due_at: None, is_deep: false, last_finished_at: Duration::ZERO }
+        let is_due_at_once = claim.granted_at == claim.changed_at || claim.incarnation.counter > 1;
+        let due_at = if is_due_at_once { now } else { now + interval.mul_f64(jitter_fraction(key, claim.epoch)) };
+        Self { epoch: claim.epoch, due_at, deep_due_at: None, is_deep_monitor: false, last_finished_at: Duration::ZERO }
     }
 
-    /// When the first of the two monitors is due.
+    /// When the regular or the deep monitor is due, whichever comes first.
     fn next_due(&self) -> Duration {
         self.deep_due_at.map_or(self.due_at, |due| due.min(self.due_at))
     }
@@ -55,12 +55,12 @@ impl Monitors {
     /// When the next monitor is due, among the instances for which `can_run` is true.
     pub fn next_due(&self, can_run: impl Fn(&ClaimKey) -> bool) -> Option<Duration> {
         let runnable = self.schedules.iter().filter(|(key, _)| can_run(key));
-        runnable.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != PAUSED).min()
+        runnable.map(|(_, schedule)| schedule.next_due()).filter(|due| *due != NEVER_DUE).min()
     }
 
     /// Whether the monitor that runs or begins now is the deep one.
     pub fn is_deep(&self, key: &ClaimKey) -> bool {
-        self.schedules.get(key).is_some_and(|schedule| schedule.is_deep)
+        self.schedules.get(key).is_some_and(|schedule| schedule.is_deep_monitor)
     }
 
     /// Makes the monitor of this instance due as soon as [`MIN_MONITOR_GAP`] allows.
@@ -75,22 +75,22 @@ impl Monitors {
     /// Stops monitoring and watching the instances whose claims are no longer held.
     pub fn retain_claims(&mut self, is_held: impl Fn(&ClaimKey, Epoch) -> bool, out: &mut Output) {
         self.schedules.retain(|key, schedule| is_held(key, schedule.epoch));
-        self.watched.retain(|key, epoch| {
-            let keep = is_held(key, *epoch);
-            if !keep {
+        self.watched_instances.retain(|key, epoch| {
+            let is_still_held = is_held(key, *epoch);
+            if !is_still_held {
                 out.emit(Effect::UnwatchProcesses { instance: key.instance.clone() });
             }
-            keep
+            is_still_held
         });
     }
 
-    /// Pauses the monitors of failed instances, and drops those of instances that are not running. They must not keep
-    /// waking this node up.
+    /// Pauses the monitors of failed instances, and drops the monitors of instances that are not running. Otherwise
+    /// their overdue schedules would keep waking this node up.
     pub fn pause_or_drop_inactive(&mut self, cx: &Context) {
         self.schedules.retain(|key, schedule| {
             let Some(claim) = cx.state.claims.get(key) else { return false };
             if claim.failure.is_some() {
-                schedule.due_at = PAUSED;
+                schedule.due_at = NEVER_DUE;
                 schedule.deep_due_at = None;
                 return true;
             }
@@ -98,17 +98,18 @@ impl Monitors {
         });
     }
 
-    /// Watches the processes of a running instance, and adjusts its schedule to its definition.
+    /// Asks the daemon to watch the processes of a running instance, and updates its monitor schedule from its
+    /// definition.
     pub fn update_schedule(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
         let Some(definition) = active_definition(cx, claim) else { return };
-        if self.watched.get(key) != Some(&claim.epoch) {
-            self.watched.insert(key.clone(), claim.epoch);
+        if self.watched_instances.get(key) != Some(&claim.epoch) {
+            self.watched_instances.insert(key.clone(), claim.epoch);
             out.emit(Effect::WatchProcesses {
                 instance: key.instance.clone(),
                 agent: definition.resource.agent.clone(),
             });
         }
-        // An interval of zero switches the usual monitor off.
+        // An interval of zero switches the regular monitor off.
         let interval = monitor_for_role(definition, claim.role).map_or(Duration::ZERO, |monitor| monitor.interval);
         let deep = monitor_depths(&cx.state, key).deep;
         if interval.is_zero() && deep.is_none() {
@@ -120,9 +121,9 @@ impl Monitors {
             None => self.schedules.entry(key.clone()).or_insert(MonitorSchedule::new(key, claim, interval, cx.now)),
         };
         if interval.is_zero() {
-            schedule.due_at = PAUSED;
-        } else if schedule.due_at == PAUSED {
-            // The failure was cleared after a maintenance.
+            schedule.due_at = NEVER_DUE;
+        } else if schedule.due_at == NEVER_DUE {
+            // The monitor was paused by a failure, which has been cleared after a maintenance. Resume it.
             schedule.due_at = cx.now;
         }
         let Some(deep) = deep else {
@@ -130,17 +131,18 @@ impl Monitors {
             return;
         };
         let deep_due_at = schedule.deep_due_at.unwrap_or_else(|| first_deep_due_at(cx, key, claim, &deep));
-        // A shorter interval counts at once.
+        // If a commit has shortened the interval, do not wait for the rest of the old one.
         schedule.deep_due_at = Some(deep_due_at.min(cx.now + deep.interval));
     }
 
-    /// Returns whether a monitor of this instance is due. If so, selects which of the two runs.
+    /// Returns whether a monitor of this instance is due. If so, also records whether the deep or the regular monitor
+    /// runs.
     pub fn select_due(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
         let Some(schedule) = self.schedules.get_mut(key) else { return false };
         if schedule.next_due() > cx.now || active_definition(cx, claim).is_none() {
             return false;
         }
-        schedule.is_deep = schedule.deep_due_at.is_some_and(|due| due <= cx.now);
+        schedule.is_deep_monitor = schedule.deep_due_at.is_some_and(|due| due <= cx.now);
         true
     }
 
@@ -151,28 +153,28 @@ impl Monitors {
         let monitor = definition.and_then(|definition| monitor_for_role(definition, claim.role));
         schedule.last_finished_at = cx.now;
         schedule.due_at = cx.now + monitor.map_or(OperationSettings::DEFAULT_TIMEOUT, |monitor| monitor.interval);
-        if schedule.is_deep {
+        if schedule.is_deep_monitor {
             schedule.deep_due_at = monitor_depths(&cx.state, key).deep.map(|deep| cx.now + deep.interval);
         }
     }
 
-    /// The monitor could not be run. It is due again at `retry_at`.
+    /// Reschedules a monitor whose agent could not be run, so that it is due at `retry_at`.
     pub fn postpone(&mut self, key: &ClaimKey, retry_at: Duration, now: Duration) {
         let Some(schedule) = self.schedules.get_mut(key) else { return };
         schedule.last_finished_at = now;
         schedule.due_at = retry_at;
-        if schedule.is_deep {
+        if schedule.is_deep_monitor {
             schedule.deep_due_at = Some(retry_at);
         }
     }
 }
 
-/// Whether this incarnation has the claim, and the instance runs without a failure.
+/// Whether the claim belongs to this run of the daemon, and its instance runs without a failure.
 fn is_active(cx: &Context, claim: &Claim) -> bool {
     claim.incarnation == *cx.incarnation() && claim.phase == Phase::Running && claim.failure.is_none()
 }
 
-/// The definition of an instance that must be monitored.
+/// The definition of the claim's instance. Returns `None` if the instance must not be monitored now.
 fn active_definition<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a InstanceDefinition> {
     if !is_active(cx, claim) {
         return None;
@@ -181,14 +183,14 @@ fn active_definition<'a>(cx: &'a Context, claim: &Claim) -> Option<&'a InstanceD
 }
 
 fn first_deep_due_at(cx: &Context, key: &ClaimKey, claim: &Claim, deep: &DeepMonitor) -> Duration {
-    // Perhaps only the deep monitor can see that an earlier failure is still there.
+    // The instance has failed here before, and perhaps only the deep monitor detects that fault. So run it at once.
     if cx.state.history.get(key).is_some_and(|record| record.fail_count > 0) {
         return cx.now;
     }
     cx.now + deep.interval.mul_f64(jitter_fraction(key, claim.epoch))
 }
 
-/// Whether a monitor's reading agrees with the claim.
+/// Whether a monitor found the instance running in the role that its claim records.
 pub(super) fn reading_matches_claim(claim: &Claim, reading: MonitorResult) -> bool {
     match claim.role {
         Role::Promoted => reading == MonitorResult::RunningPromoted,
@@ -197,8 +199,8 @@ pub(super) fn reading_matches_claim(claim: &Claim, reading: MonitorResult) -> bo
     }
 }
 
-/// The part of the interval before the first monitor, from 0 to 1. It depends only on the claim, so the monitors of
-/// many resources are spread in the same way in every run.
+/// The delay of the first monitor as a fraction of the interval, from 0 to 1. It is a hash of the claim, so monitors
+/// are spread out but simulations stay deterministic.
 fn jitter_fraction(key: &ClaimKey, epoch: Epoch) -> f64 {
     let digest = hafen_model::Digest::of(format!("{key} {epoch}").as_bytes());
     f64::from(digest.0[0]) / 256.0

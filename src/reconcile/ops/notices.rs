@@ -1,8 +1,9 @@
-//! Notices: this node announces its operations on clones with `notify`, so that the other instances are notified.
+//! Clone notifications. Before this node operates on a replica of a clone with `notify: true`, it announces the
+//! operation in the log (a notice). The agents of the replicas are then called with `notify`.
 //!
-//! An instance has answered when its agent's `notify` has ended, with any result. A failure is shown to people and
-//! delays nothing. The time-out of `notify` limits the wait. A node that does not answer at all becomes suspect, and
-//! then no operation waits for it.
+//! A replica counts as notified when its agent's `notify` has ended, with any result. A failure is shown to operators
+//! and delays nothing. The time-out of `notify` limits the wait. A node that does not answer at all becomes suspect,
+//! and then no operation waits for it.
 
 use crate::context::Context;
 use crate::output::Output;
@@ -10,28 +11,28 @@ use crate::proposals::ProposalTag;
 use hafen_model::ActionKind;
 use hafen_state::{Announcement, Command, NoticeProgress};
 
-/// Announces the operations that wait only for their announcement.
+/// Proposes a notice for each clone operation of this node that is ready but not yet announced.
 pub(super) fn announce_operations(cx: &Context, out: &mut Output) {
-    for pending in cx.graph.to_announce(cx.node()) {
+    for unannounced in cx.graph.to_announce(cx.node()) {
         // A node that is leaving starts nothing.
-        if pending.operation == ActionKind::Start && cx.is_leaving() {
+        if unannounced.operation == ActionKind::Start && cx.is_leaving() {
             continue;
         }
-        let tag = ProposalTag::Announce(pending.resource.clone(), pending.operation);
+        let tag = ProposalTag::Announce(unannounced.resource.clone(), unannounced.operation);
         let announcement = Announcement {
             node: cx.node().clone(),
             incarnation: cx.incarnation().clone(),
-            resource: pending.resource,
-            operation: pending.operation,
-            keys: pending.keys,
-            planned: pending.planned,
+            resource: unannounced.resource,
+            operation: unannounced.operation,
+            keys: unannounced.keys,
+            planned: unannounced.planned,
         };
         out.propose_once(tag, Command::Announce(announcement));
     }
 }
 
-/// Withdraws the announced operations of this node that will not take place.
-pub(super) fn withdraw_obsolete(cx: &Context, out: &mut Output) {
+/// Withdraws the notices of clone operations that this node has announced but will no longer carry out.
+pub(super) fn withdraw_obsolete_notices(cx: &Context, out: &mut Output) {
     for (notice_id, notice) in &cx.state.notices {
         for (key, progress) in &notice.members {
             if key.node != *cx.node() || !matches!(progress, NoticeProgress::Pending(_)) {

@@ -1,7 +1,7 @@
-//! Turns the steps of the graph that are ready on this node into commands and operations.
+//! Carries out the planned steps that are ready on this node, by proposing commands and running agents.
 //!
-//! An operation begins only after its phase is committed. So most steps are visited twice: first to propose the phase,
-//! then to run the agent.
+//! An operation begins only after the claim's new phase (such as `Stopping`) is committed. So most steps are visited
+//! twice: first to propose the phase, then to run the agent.
 
 use super::migrations::MigrationAction;
 use super::{ClaimOps, notices};
@@ -16,47 +16,48 @@ use hafen_model::{ActionKind, Epoch, ExecStatus, NodeId};
 use hafen_plan::{Step, StepKind};
 use hafen_state::{Claim, ClaimKey, Command, OpReport, Phase, State};
 
-/// The other parts of the node that can hold back a step.
-pub(crate) struct StepConditions<'a> {
+/// The components of the node that can delay a planned step.
+pub(crate) struct StepGuards<'a> {
     pub isolation: &'a Isolation,
     pub file_sets: &'a FileSetScheduler,
     pub log_progress: &'a LogProgressTracker,
 }
 
 impl ClaimOps {
-    /// Continues every step of the graph that this node must do and that does not wait for another step.
-    pub fn run_ready_steps(&mut self, cx: &Context, conditions: &StepConditions<'_>, out: &mut Output) {
+    /// Advances each planned step of this node that does not wait for another step.
+    pub fn run_ready_steps(&mut self, cx: &Context, guards: &StepGuards<'_>, out: &mut Output) {
         let steps = ready_steps(cx);
         self.migrations.retain_ready(&steps);
         if cx.is_isolated() {
             return;
         }
-        let has_uncommitted_stops =
-            conditions.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
+        let has_uncommitted_stops = guards.isolation.has_uncommitted_stops() || self.is_uncommitted_stop_running(cx);
         for step in steps {
             let key = &step.key;
-            if self.is_busy(key) || conditions.isolation.has_stopped(key) {
+            if self.is_busy(key) || guards.isolation.has_stopped(key) {
                 continue;
             }
-            // A service that was stopped without a quorum still looks as if it ran. So start and promote nothing before
-            // the log knows about the stop. A node without a leader, or one that has just found a leader, does not know
-            // either what has ended elsewhere.
+            // A service that was stopped without a quorum still looks running in the log. So start and promote nothing
+            // until that stop is committed. Also wait while this node is behind the log: it may not know yet which
+            // services have stopped on other nodes.
             if matches!(step.kind, StepKind::Start | StepKind::Promote)
-                && (has_uncommitted_stops || !conditions.log_progress.is_up_to_date(cx))
+                && (has_uncommitted_stops || !guards.log_progress.is_up_to_date(cx))
             {
                 continue;
             }
-            if step.kind != StepKind::Probe && conditions.file_sets.holds_back(cx, &step.kind, &key.instance.resource) {
+            if step.kind != StepKind::Probe
+                && guards.file_sets.must_wait_for_files(cx, &step.kind, &key.instance.resource)
+            {
                 continue;
             }
             match cx.own_claim(key) {
-                Some(claim) => self.run_step(cx, step, claim, conditions.log_progress, out),
+                Some(claim) => self.run_step(cx, step, claim, guards.log_progress, out),
                 None if step.kind == StepKind::Start => request_claim(cx, key, out),
                 None => {}
             }
         }
         notices::announce_operations(cx, out);
-        notices::withdraw_obsolete(cx, out);
+        notices::withdraw_obsolete_notices(cx, out);
         self.propose_reports(out);
     }
 
@@ -65,14 +66,14 @@ impl ClaimOps {
         if self.exec_retries.is_waiting(key) {
             return true;
         }
-        let Some(op) = self.running.get(key) else { return false };
+        let Some(op) = self.current_ops.get(key) else { return false };
         !(planted(Planted::ActsAfterRelease) && op.kind == ActionKind::Stop && op.is_report_proposed())
     }
 
-    /// Whether a stop is running here that the log does not know about. It began without a quorum, and it continues
-    /// when the quorum is back.
+    /// Whether an agent is stopping an instance here although the log does not know about the stop. Such a stop began
+    /// without a quorum, and it continues when the quorum is back.
     fn is_uncommitted_stop_running(&self, cx: &Context) -> bool {
-        self.running.iter().any(|(key, op)| {
+        self.current_ops.iter().any(|(key, op)| {
             op.kind == ActionKind::Stop
                 && cx.own_claim_with_epoch(key, op.epoch).is_some_and(|claim| claim.phase != Phase::Stopping)
         })
@@ -111,12 +112,12 @@ impl ClaimOps {
                     self.start(cx, key, claim, ActionKind::MigrateFrom, out);
                 }
             }
-            // Other parts of the node handle these steps.
+            // `ProbeTracker` runs the probes, and `FenceExecutor` does the fencing.
             StepKind::Probe | StepKind::Fence { .. } => {}
         }
     }
 
-    /// First commits the phase, then starts the operation.
+    /// Proposes to move the claim to `phase`. Once that is committed, a later call starts the action `kind`.
     fn advance_then_start(
         &mut self,
         cx: &Context,
@@ -130,11 +131,11 @@ impl ClaimOps {
         if claim.phase == phase && (!has_failed || kind == ActionKind::Stop) {
             self.start(cx, key, claim, kind, out);
         } else {
-            out.propose_for_claim(key, cx.advance_command(key, claim.epoch, phase));
+            out.propose_for_claim(key, cx.advance_phase_command(key, claim.epoch, phase));
         }
     }
 
-    /// Runs `notify` for an instance of this node, because of an operation on any instance of its clone.
+    /// Runs the agent's `notify` action on a local replica, to inform it of an operation on any replica of its clone.
     fn notify(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, notice_id: Epoch, out: &mut Output) {
         let Some(notice) = cx.state.notices.get(&notice_id) else { return };
         let Some(definition) = cx.state.definitions.get(&claim.definition) else { return };
@@ -145,7 +146,7 @@ impl ClaimOps {
         self.run_agent(cx, claim, &call, out);
     }
 
-    /// Reports a migration as failed without running the agent, because its target is not ready.
+    /// Reports a migration as failed without running the agent, because the destination node is not ready.
     fn fail_migration(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, target: &NodeId, out: &Output) {
         if out.proposals.is_claim_pending(key) {
             return;
@@ -183,8 +184,8 @@ fn request_claim(cx: &Context, key: &ClaimKey, out: &mut Output) {
     out.propose_for_claim(key, command);
 }
 
-/// Whether the instances that this claim was granted after still run. A new daemon repeats a start that an earlier one
-/// began. In the meantime another node may have stopped those instances without a quorum.
+/// Whether all instances that must start before this claim's instance are still running. This matters when a restarted
+/// daemon repeats an interrupted start: in the meantime another node may have stopped them without a quorum.
 fn are_prerequisites_running(state: &State, claim: &Claim) -> bool {
     if planted(Planted::OrderIgnored) {
         return true;

@@ -1,4 +1,4 @@
-//! Probes: what runs on this node without a claim?
+//! Probes, which find out whether a resource runs on this node without a claim.
 //!
 //! All nodes probe in the same order, and only a few resources at a time. So the first resources are known on all
 //! nodes, and can start, while the last ones are still being probed. Results that arrive while a report is under way go
@@ -20,20 +20,20 @@ use hafen_state::{ClaimKey, Command, ProbeReport};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// An unclear result, such as a failure, counts only after this many probes.
-const MAX_TRIES: u32 = 3;
+/// How often a probe is tried before an inconclusive result, such as a failure, is reported.
+const MAX_PROBE_TRIES: u32 = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
-/// How many probes run at a time for each processor. They are short shell scripts. More of them at once would not end
-/// sooner, and would delay the first one, which a start waits for.
+/// How many probes run at the same time per CPU core. Probes are short shell scripts. Running more at once would not
+/// finish them sooner, and would delay the first result, which a start waits for.
 const PROBES_PER_CORE: usize = 2;
-/// The lower limit on small machines, so that one slow probe does not stop the others.
+/// Even a small machine may run this many probes at once, so that one slow probe does not hold up the others.
 const MIN_CONCURRENT_PROBES: usize = 4;
-/// The upper limit. A hundred probes at once would starve the other processes.
+/// No machine runs more probes at once than this. A hundred probes would starve the other processes.
 const MAX_CONCURRENT_PROBES: usize = 16;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct ProbeTracker {
-    pending: BTreeMap<ResourceId, PendingProbe>,
+    pending_probes: BTreeMap<ResourceId, PendingProbe>,
 }
 
 #[derive(Debug, Clone)]
@@ -50,12 +50,12 @@ enum ProbeStage {
     Reporting { result: ProbeResult, is_proposed: bool },
 }
 
-/// What a probe was about. With it, the log can tell whether the result still counts.
+/// Which definition was probed, and when. The state machine uses this to reject outdated results.
 #[derive(Debug, Clone, Copy)]
 struct ProbeSubject {
-    /// The identity of the probed definition.
+    /// The digest of the probed resource's agent and parameters.
     identity: Digest,
-    /// The last entry that this node had applied when the probe began.
+    /// The index of the last log entry that this node had applied when the probe began.
     began_index: LogIndex,
 }
 
@@ -88,14 +88,14 @@ impl ProbeResult {
 impl ProbeTracker {
     /// Whether a probe has seen that the resource does not run here, and only its report is missing.
     pub fn saw_stopped(&self, resource: &ResourceId) -> bool {
-        self.pending.get(resource).is_some_and(|probe| match &probe.stage {
+        self.pending_probes.get(resource).is_some_and(|probe| match &probe.stage {
             ProbeStage::Reporting { result, .. } => result.reading.proves_stopped(),
             ProbeStage::Running(_) | ProbeStage::Waiting { .. } => false,
         })
     }
 
     pub fn next_due(&self) -> Option<Duration> {
-        self.pending
+        self.pending_probes
             .values()
             .filter_map(|probe| match probe.stage {
                 ProbeStage::Waiting { until } => Some(until),
@@ -104,9 +104,9 @@ impl ProbeTracker {
             .min()
     }
 
-    /// Handles the result of a probe. Returns false if the operation belongs to another part of the node.
+    /// Handles the result of a probe. Returns false if this module did not start the operation.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
-        let mut probes = self.pending.values_mut();
+        let mut probes = self.pending_probes.values_mut();
         let Some(probe) = probes.find(|probe| matches!(probe.stage, ProbeStage::Running(id) if id == op)) else {
             return false;
         };
@@ -119,7 +119,7 @@ impl ProbeTracker {
         let result = ProbeResult::new(outcome);
         let is_inconclusive =
             matches!(result.reading, MonitorResult::Failed | MonitorResult::FailedPromoted | MonitorResult::Unknown);
-        probe.stage = if is_inconclusive && probe.tries < MAX_TRIES {
+        probe.stage = if is_inconclusive && probe.tries < MAX_PROBE_TRIES {
             ProbeStage::Waiting { until: now + RETRY_DELAY }
         } else {
             ProbeStage::Reporting { result, is_proposed: false }
@@ -127,31 +127,32 @@ impl ProbeTracker {
         true
     }
 
-    /// The log has answered the report. If it was refused, the graph says whether another probe is needed.
+    /// Forgets a probe whose report was accepted or refused. After a refusal, the plan asks for another probe if one is
+    /// needed.
     pub fn on_report_answered(&mut self, resource: &ResourceId) {
-        self.pending.remove(resource);
+        self.pending_probes.remove(resource);
     }
 
-    /// The proposal of a report has failed, so it is proposed again.
+    /// Marks a probe report to be proposed again, because its proposal has failed.
     pub fn on_report_failed(&mut self, resource: &ResourceId) {
-        if let Some(probe) = self.pending.get_mut(resource)
+        if let Some(probe) = self.pending_probes.get_mut(resource)
             && let ProbeStage::Reporting { is_proposed, .. } = &mut probe.stage
         {
             *is_proposed = false;
         }
     }
 
-    /// Starts the probes that the graph asks for, and reports those that have ended.
+    /// Starts the probes that the plan asks for, and proposes the reports of finished probes.
     pub fn run(&mut self, cx: &Context, ops: &ClaimOps, file_sets: &FileSetScheduler, out: &mut Output) {
-        let wanted: Vec<&ClaimKey> =
+        let wanted_probes: Vec<&ClaimKey> =
             cx.graph.ready(cx.node()).filter(|step| step.kind == StepKind::Probe).map(|step| &step.key).collect();
-        self.drop_unwanted(&wanted);
+        self.drop_unwanted(&wanted_probes);
         let mut free_slots = self.free_slots(cx.config.cores);
         let may_report = !out.proposals.has_probe_reports_in_flight();
-        for key in wanted {
+        for key in wanted_probes {
             let resource = &key.instance.resource;
             let mut tries = 0;
-            if let Some(probe) = self.pending.get_mut(resource) {
+            if let Some(probe) = self.pending_probes.get_mut(resource) {
                 match &mut probe.stage {
                     ProbeStage::Waiting { until } if *until <= cx.now => tries = probe.tries,
                     ProbeStage::Waiting { .. } | ProbeStage::Running(_) => continue,
@@ -164,30 +165,36 @@ impl ProbeTracker {
                 }
             }
             // While an operation on this resource is under way here, a probe proves nothing.
-            if free_slots == 0 || !ops.is_free(key) || file_sets.holds_back(cx, &StepKind::Probe, resource) {
+            if free_slots == 0
+                || !ops.is_instance_idle(key)
+                || file_sets.must_wait_for_files(cx, &StepKind::Probe, resource)
+            {
                 continue;
             }
             let Some((_, definition)) = cx.state.current_definition(resource) else { continue };
             let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
             let op = AgentCall::probe(key, definition).run(cx, out);
-            self.pending.insert(resource.clone(), PendingProbe { subject, tries, stage: ProbeStage::Running(op) });
+            self.pending_probes
+                .insert(resource.clone(), PendingProbe { subject, tries, stage: ProbeStage::Running(op) });
             free_slots -= 1;
         }
     }
 
-    /// Drops results that no step needs any more. They would be too old later, and would keep waking this node up.
-    fn drop_unwanted(&mut self, wanted: &[&ClaimKey]) {
-        self.pending.retain(|resource, probe| match probe.stage {
+    /// Drops the results and retries of probes that the plan no longer asks for. The results would be outdated later,
+    /// and the retries would keep waking this node up.
+    fn drop_unwanted(&mut self, wanted_probes: &[&ClaimKey]) {
+        self.pending_probes.retain(|resource, probe| match probe.stage {
             ProbeStage::Running(_) | ProbeStage::Reporting { is_proposed: true, .. } => true,
             ProbeStage::Waiting { .. } | ProbeStage::Reporting { is_proposed: false, .. } => {
-                wanted.iter().any(|key| &key.instance.resource == resource)
+                wanted_probes.iter().any(|key| &key.instance.resource == resource)
             }
         });
     }
 
     /// How many more probes may run now.
     fn free_slots(&self, cores: usize) -> usize {
-        let running_count = self.pending.values().filter(|probe| matches!(probe.stage, ProbeStage::Running(_))).count();
+        let running_count =
+            self.pending_probes.values().filter(|probe| matches!(probe.stage, ProbeStage::Running(_))).count();
         let limit = (cores * PROBES_PER_CORE).clamp(MIN_CONCURRENT_PROBES, MAX_CONCURRENT_PROBES);
         limit.saturating_sub(running_count)
     }

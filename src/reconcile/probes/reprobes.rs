@@ -1,10 +1,10 @@
 //! Repeated probes. They let a service recover without a cleanup by an operator, and they find a missing agent before
 //! a failover needs it.
 //!
-//! Input: readings and claims of this node that keep a service from running: an agent or unit that is not installed, or
-//! a failed stop that blocks the claim. Output: probes with growing pauses, and a report or a release when a probe
-//! shows a change. A node also probes the services that run elsewhere and that it may have to take over; it reports
-//! only a missing agent or unit.
+//! Input: probe results and claims of this node that keep a service from running: an agent or unit that is not
+//! installed, or a failed stop that blocks the claim. Output: probes with growing pauses, and a report or a release
+//! when a probe shows a change. A node also probes the services that run elsewhere and that it may have to take over;
+//! it reports only a missing agent or unit.
 //!
 //! Invariants:
 //! - this module never starts or stops anything, and no start waits for it;
@@ -22,31 +22,32 @@ use hafen_state::{ClaimKey, Phase, ProbeKey};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The pause before the first probe, and the longest pause. A probe costs little, and an admin expects a repaired
-/// service to recover within about a minute.
+/// The delay before the first repeated probe. It doubles up to [`MAX_BACKOFF`]. A probe costs little, and an admin
+/// expects a repaired service to recover within about a minute.
 const MIN_BACKOFF: Duration = Duration::from_secs(5);
 const MAX_BACKOFF: Duration = Duration::from_secs(60);
-/// How many probes run at a time.
+/// The maximum number of repeated probes that run at the same time.
 const MAX_CONCURRENT_PROBES: usize = 2;
 /// How often a node probes a service that runs elsewhere.
 const STANDBY_PROBE_INTERVAL: Duration = Duration::from_secs(600);
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Reprobes {
-    /// When the next round over the services of other nodes begins.
-    next_standby_round: Option<Duration>,
+    /// When this node next probes the services that run elsewhere and that it may have to take over.
+    next_standby_round_at: Option<Duration>,
     schedules: BTreeMap<ReprobeCause, ReprobeSchedule>,
-    running: BTreeMap<OpId, ReprobeCause>,
+    running_probes: BTreeMap<OpId, ReprobeCause>,
 }
 
-/// What keeps a service from running on this node, or could.
+/// Why this node probes a resource repeatedly.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum ReprobeCause {
-    /// A probe found that the agent or unit is not installed. The index is the entry of that reading.
+    /// A probe found that the agent or unit is not installed. The log index is that of the probe's report.
     NotInstalled(ResourceId, LogIndex),
-    /// The stop of this claim failed. The index is the last change of the claim.
+    /// The stop of this claim failed. The log index is that of the claim's last change.
     StopFailed(ClaimKey, LogIndex),
-    /// The resource does not run here, but may have to. The index is the entry of the last reading.
+    /// The resource runs elsewhere, and this node may have to take it over. The log index is that of the last probe
+    /// report.
     Standby(ResourceId, LogIndex),
 }
 
@@ -54,9 +55,9 @@ enum ReprobeCause {
 struct ReprobeSchedule {
     next_at: Duration,
     backoff: Duration,
-    /// What the last probe without a claim was about.
+    /// The definition and the log index with which the last probe began. Only set for a resource without a claim.
     subject: Option<ProbeSubject>,
-    /// A result that changes something. It is kept until the log has it.
+    /// A probe result that differs from what the log says. It is proposed until it is committed.
     unreported_result: Option<ProbeResult>,
 }
 
@@ -68,13 +69,13 @@ impl ReprobeSchedule {
 
 impl Reprobes {
     pub fn next_due(&self) -> Option<Duration> {
-        // While the most probes run that may, the end of one of them wakes this node up.
-        if self.running.len() >= MAX_CONCURRENT_PROBES {
+        // All probe slots are in use. No timer is needed, because the end of a probe wakes this node up.
+        if self.running_probes.len() >= MAX_CONCURRENT_PROBES {
             return None;
         }
-        let mut due_times = Vec::from_iter(self.next_standby_round);
+        let mut due_times = Vec::from_iter(self.next_standby_round_at);
         for (cause, schedule) in &self.schedules {
-            let is_running = self.running.values().any(|running| running == cause);
+            let is_running = self.running_probes.values().any(|running| running == cause);
             if !is_running && schedule.unreported_result.is_none() {
                 due_times.push(schedule.next_at);
             }
@@ -82,9 +83,9 @@ impl Reprobes {
         due_times.into_iter().min()
     }
 
-    /// Handles the result of a probe. Returns false if the operation belongs to another part of the node.
+    /// Handles the result of a probe. Returns false if this module did not start the operation.
     pub fn on_op_finished(&mut self, op: OpId, outcome: &AgentOutcome, now: Duration) -> bool {
-        let Some(cause) = self.running.remove(&op) else { return false };
+        let Some(cause) = self.running_probes.remove(&op) else { return false };
         self.record_outcome(&cause, outcome, now);
         true
     }
@@ -105,17 +106,18 @@ impl Reprobes {
         schedule.next_at = now + schedule.backoff;
         let result = ProbeResult::new(outcome);
         let is_installed = !matches!(result.reading, MonitorResult::NotInstalled | MonitorResult::Unknown);
-        let is_change = match cause {
+        let has_changed = match cause {
             ReprobeCause::NotInstalled(..) => is_installed,
             ReprobeCause::StopFailed(..) => result.reading == MonitorResult::Stopped,
             ReprobeCause::Standby(..) if is_installed => {
-                // The next round probes this resource again.
+                // The agent is installed, so there is nothing to report. The next standby round probes this resource
+                // again.
                 self.schedules.remove(cause);
                 return;
             }
             ReprobeCause::Standby(..) => result.reading == MonitorResult::NotInstalled,
         };
-        schedule.unreported_result = if is_change { Some(result) } else { None };
+        schedule.unreported_result = if has_changed { Some(result) } else { None };
     }
 
     /// Starts the probes that are due, and reports those that have shown a change.
@@ -126,21 +128,22 @@ impl Reprobes {
                 report_change(cx, cause, schedule.subject, result, ops, out);
                 continue;
             }
-            if schedule.next_at > cx.now || self.running.len() >= MAX_CONCURRENT_PROBES {
+            if schedule.next_at > cx.now || self.running_probes.len() >= MAX_CONCURRENT_PROBES {
                 continue;
             }
-            // Set the next time even if the probe cannot begin now. Otherwise it would keep waking this node up.
+            // Reschedule even if the probe cannot begin now. An overdue schedule would wake this node up again and
+            // again.
             schedule.next_at = cx.now + schedule.backoff;
             match cause {
                 ReprobeCause::NotInstalled(resource, _) | ReprobeCause::Standby(resource, _) => {
                     if let Some((op, subject)) = start_unclaimed_probe(cx, resource, ops, out) {
                         schedule.subject = Some(subject);
-                        self.running.insert(op, cause.clone());
+                        self.running_probes.insert(op, cause.clone());
                     }
                 }
                 ReprobeCause::StopFailed(key, _) => {
                     if let Some(claim) = cx.own_claim(key)
-                        && ops.is_free(key)
+                        && ops.is_instance_idle(key)
                     {
                         ops.start(cx, key, claim, ActionKind::Probe, out);
                     }
@@ -153,7 +156,7 @@ impl Reprobes {
     fn update_schedules(&mut self, cx: &Context) {
         let causes = blocking_causes(cx);
         self.schedules.retain(|cause, _| match cause {
-            ReprobeCause::Standby(resource, index) => standby_reading_index(cx, resource) == Some(*index),
+            ReprobeCause::Standby(resource, index) => standby_probe_index(cx, resource) == Some(*index),
             ReprobeCause::NotInstalled(..) | ReprobeCause::StopFailed(..) => causes.contains(cause),
         });
         self.schedule_standby_probes(cx);
@@ -162,26 +165,26 @@ impl Reprobes {
         }
     }
 
-    /// Begins to probe what this node may have to take over, if it is time.
+    /// Schedules probes of the resources that this node may have to take over, once per [`STANDBY_PROBE_INTERVAL`].
     fn schedule_standby_probes(&mut self, cx: &Context) {
-        let next_round = *self.next_standby_round.get_or_insert(cx.now + STANDBY_PROBE_INTERVAL);
-        if next_round > cx.now {
+        let next_round_at = *self.next_standby_round_at.get_or_insert(cx.now + STANDBY_PROBE_INTERVAL);
+        if next_round_at > cx.now {
             return;
         }
-        self.next_standby_round = Some(cx.now + STANDBY_PROBE_INTERVAL);
+        self.next_standby_round_at = Some(cx.now + STANDBY_PROBE_INTERVAL);
         if cx.is_isolated() || cx.is_leaving() {
             return;
         }
         let Some(spec) = cx.state.spec() else { return };
         for resource in plan::standby_resources(spec, &cx.state, cx.node()) {
-            if let Some(index) = standby_reading_index(cx, &resource) {
+            if let Some(index) = standby_probe_index(cx, &resource) {
                 self.schedules.entry(ReprobeCause::Standby(resource, index)).or_insert(ReprobeSchedule::new(cx.now));
             }
         }
     }
 }
 
-/// The readings and claims of this node that keep a service from running here.
+/// What keeps services from running on this node: missing agents, and claims that a failed stop or probe blocks.
 fn blocking_causes(cx: &Context) -> Vec<ReprobeCause> {
     let mut causes = Vec::new();
     for (key, probe) in &cx.state.probes {
@@ -202,7 +205,7 @@ fn blocking_causes(cx: &Context) -> Vec<ReprobeCause> {
     causes
 }
 
-/// Probes a resource that has no claim here. None: the probe cannot begin now.
+/// Starts a probe of a resource that has no claim on this node. Returns `None` if the probe cannot begin now.
 fn start_unclaimed_probe(
     cx: &Context,
     resource: &ResourceId,
@@ -212,14 +215,14 @@ fn start_unclaimed_probe(
     let (_, definition) = cx.state.current_definition(resource)?;
     let number = if definition.clone.is_some() { Some(0) } else { None };
     let key = ClaimKey { instance: InstanceId { resource: resource.clone(), number }, node: cx.node().clone() };
-    if !ops.is_free(&key) {
+    if !ops.is_instance_idle(&key) {
         return None;
     }
     let subject = ProbeSubject { identity: definition.resource.identity_digest(), began_index: cx.state.index };
     Some((AgentCall::probe(&key, definition).run(cx, out), subject))
 }
 
-/// Proposes the command that follows from a probe. When the log has it, the cause is gone and these probes end.
+/// Proposes the probe's report, or the release of a blocked claim. Once that is committed, the repeated probes end.
 fn report_change(
     cx: &Context,
     cause: &ReprobeCause,
@@ -236,11 +239,11 @@ fn report_change(
         }
         ReprobeCause::StopFailed(key, _) => {
             let Some(claim) = cx.own_claim(key) else { return };
-            if !ops.is_free(key) {
+            if !ops.is_instance_idle(key) {
                 return;
             }
             if claim.phase != Phase::Stopping {
-                out.propose_for_claim(key, cx.advance_command(key, claim.epoch, Phase::Stopping));
+                out.propose_for_claim(key, cx.advance_phase_command(key, claim.epoch, Phase::Stopping));
             } else if !out.proposals.is_claim_pending(key) {
                 ops.release(cx, key, claim, out);
             }
@@ -248,8 +251,9 @@ fn report_change(
     }
 }
 
-/// The entry of the last reading, if it says that the resource could start on this node and does not run here.
-fn standby_reading_index(cx: &Context, resource: &ResourceId) -> Option<LogIndex> {
+/// The log index of this node's last probe report for a resource. Returns `None` unless that report is still valid and
+/// says "stopped", and the resource has no claim here.
+fn standby_probe_index(cx: &Context, resource: &ResourceId) -> Option<LogIndex> {
     let probe = cx.state.probes.get(&ProbeKey { resource: resource.clone(), node: cx.node().clone() })?;
     if probe.reading != MonitorResult::Stopped
         || !cx.state.is_probed(resource, cx.node())

@@ -1,7 +1,7 @@
 //! Operations that cannot be run, and causes that keep a service down. The tests use a real node and a real state over
 //! several steps.
 
-use crate::problems::Problem;
+use crate::problems::LocalProblem;
 use crate::*;
 use hafen_model::{ActionKind, AgentOutcome, ExecStatus, LogIndex, MonitorResult, OnFail, OpName, Role};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
@@ -172,7 +172,7 @@ fn monitor_that_cannot_be_run_is_never_a_failure() {
 }
 
 fn has_agent_problem(node: &Node) -> bool {
-    node.problems().iter().any(|problem| matches!(problem, Problem::AgentNotRun { .. }))
+    node.problems().iter().any(|problem| matches!(problem, LocalProblem::AgentNotRun { .. }))
 }
 
 #[test]

@@ -1,6 +1,6 @@
 //! Scheduled checks of fencing devices: could this node use them, and are their readings true?
 //!
-//! Every node checks every device that it might have to use, at times of its own. Whether a fencing attempt can work
+//! Every node checks every device that it might have to use, on its own schedule. Whether a fencing attempt can work
 //! depends on the node that makes it: on its network, its agents and its files with secrets. So a check from another
 //! node would prove nothing, and no node has to be chosen for the checks.
 //!
@@ -30,8 +30,9 @@ use std::time::Duration;
 
 /// How many checks run at a time. Fencing agents are Python programs, and more of them would slow down the services.
 const MAX_CONCURRENT_CHECKS: usize = 2;
-/// The first check of a new or changed device, or of a node that has booted, comes within this time. The exact time
-/// depends on the names, so that not all nodes ask one device at the same moment.
+/// The first check of a device runs within this time after the device was added or changed, or one of its nodes has
+/// booted. The exact delay is a hash of the node's and the device's names, so that not all nodes ask one device at the
+/// same moment.
 const MAX_FIRST_CHECK_DELAY: Duration = Duration::from_secs(10);
 /// A device that failed its check is asked again after this time at the latest, because somebody may be repairing it.
 const MAX_RECHECK_DELAY: Duration = Duration::from_secs(60);
@@ -41,10 +42,10 @@ pub(crate) struct DeviceChecks {
     devices: BTreeMap<DeviceId, DeviceSchedule>,
     /// The number of checks that have ended.
     finished_count: u64,
-    scheduled_for: Option<ScheduleInputs>,
+    last_schedule_inputs: Option<ScheduleInputs>,
 }
 
-/// What decides which devices this node checks.
+/// The inputs that decide which fencing devices this node checks. The schedules are rebuilt when they change.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct ScheduleInputs {
     spec: Digest,
@@ -54,29 +55,29 @@ struct ScheduleInputs {
 #[derive(Debug, Clone)]
 struct DeviceSchedule {
     device: FencingDevice,
-    /// The nodes that the device can switch, without this node.
+    /// The nodes that the device can switch off, except this node.
     targets: Vec<NodeId>,
-    /// Set if the device's settings alone make its readings worthless: the reason.
+    /// Why the device's settings alone make its power readings worthless. None: the settings have no such problem.
     config_problem: Option<String>,
     next_check_at: Duration,
-    /// The nodes that an operator wants the device to be asked about now.
+    /// The nodes for which an operator has requested an immediate check of this device.
     requested_targets: BTreeSet<NodeId>,
-    /// The number of checks that have begun. The targets take turns.
+    /// The number of checks that have begun. It selects the next node in `targets`, round-robin.
     started_count: usize,
     running_check: Option<PowerCheck>,
     unconfirmed_off: Option<UnconfirmedOff>,
     results: BTreeMap<NodeId, PowerCheckResult>,
     last_check: Option<DeviceCheckResult>,
-    /// How long its quickest reading of "on" took.
-    fastest_check: Duration,
+    /// The shortest time that the device has taken to report "on".
+    fastest_check_duration: Duration,
 }
 
-/// A device read "off" for a node that was online.
+/// A device has reported "off" for a node that was online. It is not known yet whether that report is true.
 #[derive(Debug, Clone)]
 struct UnconfirmedOff {
     check: PowerCheck,
-    /// The reading is wrong if the checked boot echoes the heartbeat with this number or a later one. None: the next
-    /// step sets it.
+    /// A heartbeat sequence number from after the reading. If the checked boot echoes it or a later one, the boot is
+    /// alive and the reading was wrong. None until the next step assigns the number.
     nonce: Option<u64>,
 }
 
@@ -84,7 +85,7 @@ struct UnconfirmedOff {
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PowerCheck {
     target: NodeId,
-    /// None: the node was not online.
+    /// The boot of the checked node when the check began. None: the node was not online.
     boot: Option<BootId>,
     started_ms: u64,
     started_at: Duration,
@@ -92,7 +93,7 @@ struct PowerCheck {
     is_early: bool,
 }
 
-/// The last verdict of a device's check for one node.
+/// The result of a device's latest power check for one node.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct PowerCheckResult {
     boot: Option<BootId>,
@@ -126,7 +127,8 @@ impl DeviceChecks {
         self.finished_count
     }
 
-    /// When the next check is due. Checks that are already due wait for something else, and that event begins them.
+    /// When the next check of a fencing device is due. Overdue checks are left out: they wait for an event, such as the
+    /// end of another check, and need no timer.
     pub fn next_due(&self, now: Duration) -> Option<Duration> {
         self.devices
             .values()
@@ -136,7 +138,7 @@ impl DeviceChecks {
             .min()
     }
 
-    /// Asks the devices of this node, or of all nodes, as soon as they are free.
+    /// Requests an immediate check of the devices that can switch `node`, or of all devices if `node` is `None`.
     pub fn request_checks(&mut self, node: Option<&NodeId>) {
         for schedule in self.devices.values_mut() {
             let targets = schedule.targets.iter().filter(|target| node.is_none_or(|node| *target == node));
@@ -144,7 +146,8 @@ impl DeviceChecks {
         }
     }
 
-    /// The node that a device is being asked about, if that is an early power check.
+    /// The node whose power state the device is reading now. Returns `None` unless that is an early check of a silent
+    /// node.
     pub fn early_check_target(&self, device: &DeviceId) -> Option<&NodeId> {
         let check = self.devices.get(device)?.running_check.as_ref()?;
         if check.is_early { Some(&check.target) } else { None }
@@ -156,10 +159,10 @@ impl DeviceChecks {
         self.finished_count += 1;
         match reading {
             PowerReading::On => {
-                schedule.fastest_check = schedule.fastest_check.min(cx.elapsed(check.started_at));
+                schedule.fastest_check_duration = schedule.fastest_check_duration.min(cx.elapsed(check.started_at));
                 schedule.record_verdict(cx, check, DeviceVerdict::Usable);
             }
-            // The verdict must wait until it is known whether the node runs.
+            // The device says "off" for an online node. Heartbeats must first show whether that is true.
             PowerReading::Off if check.boot.is_some() => {
                 schedule.unconfirmed_off = Some(UnconfirmedOff { check, nonce: None })
             }
@@ -170,14 +173,14 @@ impl DeviceChecks {
         }
     }
 
-    /// Starts the checks that are due, and proposes the verdicts that differ from the agreed ones.
+    /// Starts the checks that are due, and proposes the verdicts that differ from the committed ones.
     pub fn run(&mut self, cx: &Context, out: &mut Output) {
         self.update_schedules(cx);
         for (name, schedule) in &mut self.devices {
             if schedule.resolve_off_reading(cx) {
                 self.finished_count += 1;
             }
-            // A boot that the device was not asked about brings the next check forward.
+            // Check sooner if one of the device's nodes has rebooted since its last check.
             if schedule.last_check.is_some() && schedule.unchecked_target(&cx.state).is_some() {
                 let delay = first_check_delay(cx.node(), name, &schedule.device);
                 schedule.next_check_at = schedule.next_check_at.min(cx.now + delay);
@@ -185,32 +188,33 @@ impl DeviceChecks {
         }
         self.start_due_checks(cx, out);
         for (device, verdict) in self.verdicts(cx) {
-            if self.differs_from_agreed(cx, &device, &verdict) {
+            if self.differs_from_committed(cx, &device, &verdict) {
                 out.propose_once(ProposalTag::DeviceCheck(device.clone()), verdict_command(cx, device, verdict));
             }
         }
     }
 
-    /// Begins an early power check, if the device is free and has read "on" for this boot. Its answer must be expected
-    /// `within` the given time, or it would be in the way of the fencing attempt. Returns whether the device was asked.
+    /// Starts an early power check of a silent node, and returns whether it did. The device must be idle and must have
+    /// reported "on" for the node's current boot. It must also have answered within `time_limit` before, or the check
+    /// would delay the fencing attempt.
     pub fn start_early_check(
         &mut self,
         cx: &Context,
         name: &DeviceId,
         target: &NodeId,
-        within: Duration,
+        time_limit: Duration,
         out: &mut Output,
     ) -> bool {
         let Some(schedule) = self.devices.get_mut(name) else { return false };
         if !schedule.has_read_on(&cx.state, target)
             || !schedule.is_idle()
-            || schedule.fastest_check > within
+            || schedule.fastest_check_duration > time_limit
             || is_used_for_fencing(&cx.state, name)
         {
             return false;
         }
         schedule.running_check = Some(PowerCheck { is_early: true, ..PowerCheck::new(cx, target) });
-        let device = FencingDevice { timeout: within, retries: 0, ..schedule.device.clone() };
+        let device = FencingDevice { timeout: time_limit, retries: 0, ..schedule.device.clone() };
         out.emit(Effect::CheckDevice { name: name.clone(), device, target: target.clone() });
         true
     }
@@ -238,10 +242,10 @@ impl DeviceChecks {
     fn update_schedules(&mut self, cx: &Context) {
         let spec = cx.state.target.as_ref().map_or_else(Digest::default, |target| target.spec);
         let inputs = ScheduleInputs { spec, is_leaving: cx.is_leaving() };
-        if self.scheduled_for == Some(inputs) {
+        if self.last_schedule_inputs == Some(inputs) {
             return;
         }
-        self.scheduled_for = Some(inputs);
+        self.last_schedule_inputs = Some(inputs);
         let mut previous = std::mem::take(&mut self.devices);
         let Some(spec) = cx.state.spec() else { return };
         if cx.is_leaving() || !spec.cluster.fencing.enabled {
@@ -267,14 +271,16 @@ impl DeviceChecks {
         }
     }
 
-    /// The verdicts of this node. A device that is not checked any more counts as usable, so that its bad verdict is
-    /// withdrawn. A device that was not checked again yet has no verdict, so that the agreed one stays.
+    /// This node's verdict about each fencing device. A device that is no longer checked counts as usable, so that an
+    /// earlier bad verdict is withdrawn. A device whose first check is still pending gets no verdict, so that the
+    /// committed one stays.
     fn verdicts(&self, cx: &Context) -> BTreeMap<DeviceId, DeviceVerdict> {
         let mut verdicts = BTreeMap::new();
-        let unusable = cx.own_node().into_iter().flat_map(|node| node.bad_devices.keys());
-        let distrusted = cx.state.distrusted_devices.values().flat_map(BTreeMap::keys);
-        let withdrawable = distrusted.filter(|name| is_distrusted_here(cx, name) || is_never_checked(cx, name));
-        for name in unusable.chain(withdrawable) {
+        let unusable_devices = cx.own_node_state().into_iter().flat_map(|node| node.bad_devices.keys());
+        let distrusted_devices = cx.state.distrusted_devices.values().flat_map(BTreeMap::keys);
+        let withdrawable_devices =
+            distrusted_devices.filter(|name| is_distrusted_here(cx, name) || is_never_checked(cx, name));
+        for name in unusable_devices.chain(withdrawable_devices) {
             if !self.devices.contains_key(name) {
                 verdicts.insert(name.clone(), DeviceVerdict::Usable);
             }
@@ -289,18 +295,18 @@ impl DeviceChecks {
 
     /// Whether a verdict must be proposed. A device that read "off" for a running node is trusted again only when it
     /// reads "on", whichever node saw the wrong reading.
-    fn differs_from_agreed(&self, cx: &Context, name: &DeviceId, verdict: &DeviceVerdict) -> bool {
-        let is_agreed_unusable = cx.own_node().is_some_and(|node| node.bad_devices.contains_key(name));
+    fn differs_from_committed(&self, cx: &Context, name: &DeviceId, verdict: &DeviceVerdict) -> bool {
+        let is_recorded_as_unusable = cx.own_node_state().is_some_and(|node| node.bad_devices.contains_key(name));
         match verdict {
-            DeviceVerdict::Usable if is_distrusted_here(cx, name) || may_clear_absent_distrust(cx, name) => {
+            DeviceVerdict::Usable if is_distrusted_here(cx, name) || may_clear_distrust_of_absent_nodes(cx, name) => {
                 match self.devices.get(name) {
                     Some(schedule) => schedule.reads_all_on(&cx.state),
                     None => !cx.is_leaving(),
                 }
             }
-            DeviceVerdict::Usable => is_agreed_unusable,
+            DeviceVerdict::Usable => is_recorded_as_unusable,
             DeviceVerdict::Distrusted(_) if cx.state.feature_level >= SECTIONS_LEVEL => !is_distrusted_here(cx, name),
-            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => !is_agreed_unusable,
+            DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) => !is_recorded_as_unusable,
         }
     }
 }
@@ -330,7 +336,7 @@ impl DeviceSchedule {
             unconfirmed_off: None,
             results: BTreeMap::new(),
             last_check: None,
-            fastest_check: Duration::MAX,
+            fastest_check_duration: Duration::MAX,
         }
     }
 
@@ -338,7 +344,8 @@ impl DeviceSchedule {
         self.running_check.is_none() && self.unconfirmed_off.is_none() && self.config_problem.is_none()
     }
 
-    /// The node that the next check asks about: one that an operator named, one with a new boot, or the next in turn.
+    /// The node whose power state the next check reads. A node that an operator requested comes first, then a node that
+    /// has rebooted, then the next in round-robin order.
     fn next_target(&self, state: &State) -> Option<&NodeId> {
         let next_in_turn = self.targets.get(self.started_count % self.targets.len().max(1));
         self.requested_targets.first().or_else(|| self.unchecked_target(state)).or(next_in_turn)
@@ -357,9 +364,10 @@ impl DeviceSchedule {
         if let Some(reason) = &self.config_problem {
             return Some(DeviceVerdict::Distrusted(reason.clone()));
         }
-        let current = self.results.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
-        let worst = current.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| severity(verdict));
-        match worst {
+        let current_results = self.results.iter().filter(|(target, result)| !result.is_from_ended_boot(state, target));
+        let worst_verdict =
+            current_results.map(|(_, result)| &result.answer.verdict).max_by_key(|verdict| verdict_severity(verdict));
+        match worst_verdict {
             Some(verdict) => Some(verdict.clone()),
             None if self.last_check.is_some() => Some(DeviceVerdict::Usable),
             None => None,
@@ -372,8 +380,8 @@ impl DeviceSchedule {
         result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == DeviceVerdict::Usable
     }
 
-    /// Whether the device reads "on" for every online node, and no node is silent: a silent node may be the one for
-    /// which it reads "off" although that node runs.
+    /// Whether the device has reported "on" for every online node, and none of its nodes is suspect or joining. The
+    /// device could be wrong about just such a node.
     fn reads_all_on(&self, state: &State) -> bool {
         let mut has_online_target = false;
         for target in &self.targets {
@@ -388,7 +396,7 @@ impl DeviceSchedule {
     }
 
     fn record_verdict(&mut self, cx: &Context, check: PowerCheck, verdict: DeviceVerdict) {
-        let error = error_of(&verdict);
+        let error = verdict_error(&verdict);
         let interval = if error.is_some() { self.device.check.min(MAX_RECHECK_DELAY) } else { self.device.check };
         self.next_check_at = cx.now + interval;
         self.last_check = Some(DeviceCheckResult { at_ms: cx.wall_ms, error });
@@ -403,17 +411,18 @@ impl DeviceSchedule {
         {
             self.record_verdict(cx, PowerCheck { boot: previous.boot, ..check }, previous.answer.verdict);
         } else {
-            // The reading says nothing about a boot that runs.
+            // The node may really be off, so store the result without a boot. It then does not count as a check of a
+            // running boot.
             self.record_verdict(cx, PowerCheck { boot: None, ..check }, DeviceVerdict::Usable);
         }
     }
 
-    /// Decides about a reading of "off" for an online node, as soon as that is possible. The device is distrusted only
-    /// if that boot is still alive. Returns whether a decision was made.
+    /// Decides whether a reading of "off" for an online node was true, as soon as heartbeats show that. The device is
+    /// distrusted if the node's boot is still alive. Returns whether a decision was made.
     fn resolve_off_reading(&mut self, cx: &Context) -> bool {
-        let Some(unconfirmed) = &mut self.unconfirmed_off else { return false };
-        let nonce = *unconfirmed.nonce.get_or_insert(cx.contacts.future_seq());
-        let check = unconfirmed.check.clone();
+        let Some(unconfirmed_off) = &mut self.unconfirmed_off else { return false };
+        let nonce = *unconfirmed_off.nonce.get_or_insert(cx.contacts.future_seq());
+        let check = unconfirmed_off.check.clone();
         let Some(boot) = &check.boot else { return false };
         if online_boot(&cx.state, &check.target) != Some(boot) {
             // The node was off, or is about to be.
@@ -437,7 +446,7 @@ impl PowerCheckResult {
     }
 }
 
-fn severity(verdict: &DeviceVerdict) -> u8 {
+fn verdict_severity(verdict: &DeviceVerdict) -> u8 {
     match verdict {
         DeviceVerdict::Usable => 0,
         DeviceVerdict::Unusable(_) => 1,
@@ -445,21 +454,22 @@ fn severity(verdict: &DeviceVerdict) -> u8 {
     }
 }
 
-fn error_of(verdict: &DeviceVerdict) -> Option<String> {
+fn verdict_error(verdict: &DeviceVerdict) -> Option<String> {
     match verdict {
         DeviceVerdict::Usable => None,
         DeviceVerdict::Unusable(reason) | DeviceVerdict::Distrusted(reason) => Some(reason.clone()),
     }
 }
 
-/// The command for a verdict. Older versions only know whether a check has failed.
+/// The command that records a verdict about a device. Below `SECTIONS_LEVEL`, the log can only record whether the check
+/// has failed.
 fn verdict_command(cx: &Context, device: DeviceId, verdict: DeviceVerdict) -> Command {
     let node = cx.node().clone();
     let incarnation = cx.incarnation().clone();
     if cx.state.feature_level >= SECTIONS_LEVEL {
         Command::JudgeDevice { node, incarnation, device, verdict }
     } else {
-        Command::DeviceChecked { node, incarnation, device, error: error_of(&verdict) }
+        Command::DeviceChecked { node, incarnation, device, error: verdict_error(&verdict) }
     }
 }
 
@@ -474,14 +484,15 @@ fn is_used_for_fencing(state: &State, device: &DeviceId) -> bool {
     state.attempts.values().any(|attempt| attempt.outcome.is_none() && attempt.devices.contains(device))
 }
 
-/// Whether the state says that this node distrusts a device.
+/// Whether the state records that this node distrusts a device, for example because it reported "off" for a running
+/// node.
 fn is_distrusted_here(cx: &Context, device: &DeviceId) -> bool {
     cx.state.distrusted_devices.get(cx.node()).is_some_and(|devices| devices.contains_key(device))
 }
 
-/// Whether only nodes that are gone distrust a device, and this node can tell whether they still would. It cannot ask a
-/// device about itself.
-fn may_clear_absent_distrust(cx: &Context, device: &DeviceId) -> bool {
+/// Whether this node may withdraw the distrust in a device on behalf of nodes that are gone. It may not if the device
+/// fences this node, because a node never asks a device for its own power state.
+fn may_clear_distrust_of_absent_nodes(cx: &Context, device: &DeviceId) -> bool {
     let node = cx.state.spec().and_then(|spec| spec.nodes.get(cx.node()));
     let fences_this_node = node.is_some_and(|node| node.fencing.iter().any(|level| level.contains(device)));
     !fences_this_node && cx.state.absent_distrusting_nodes(device).next().is_some()
@@ -507,7 +518,8 @@ fn targets_by_device<'a>(spec: &'a Spec, own_node: &NodeId) -> BTreeMap<&'a Devi
     targets_by_device
 }
 
-/// The time until the first check. It depends only on the FNV-1a hash of the names of the node and the device.
+/// The delay before this node first checks a device. It is derived from the FNV-1a hash of the node's and the device's
+/// names.
 fn first_check_delay(node: &NodeId, name: &DeviceId, device: &FencingDevice) -> Duration {
     let mut hash: u64 = 0xcbf2_9ce4_8422_2325;
     for byte in format!("{node} {name}").bytes() {

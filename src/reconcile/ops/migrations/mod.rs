@@ -1,8 +1,8 @@
 //! This node's part in live migrations: when it sends an instance, and to which node.
 //!
-//! Input: the steps `MigrateTo` and `MigrateFrom` that are ready. Output: a command for the claims of both ends, then
-//! the agent's `migrate_to`. Receiving an instance is a normal operation (`ops`). It begins when the log says that the
-//! source has sent the instance.
+//! Input: the steps `MigrateTo` and `MigrateFrom` that are ready. Output: a command that updates the claims on the
+//! source node and the target node, then the agent's `migrate_to`. Receiving an instance is a normal operation (`ops`).
+//! It begins when the log says that the source has sent the instance.
 //!
 //! After a failed migration, the source is probed first, then the target. The target's agent is asked to stop the
 //! instance only if a probe finds it there.
@@ -20,30 +20,31 @@ use hafen_state::{Claim, ClaimKey, Command, Phase};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long a migration waits for a target that is not heard. After that it fails, and the instance is stopped and
-/// started instead.
+/// How long a migration waits for a destination node that sends no heartbeats or is behind the log. After that the
+/// migration fails, and the instance is stopped and started instead.
 const TARGET_SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// The pause between two probes of the source.
+/// The interval at which the source node probes an instance after its migration has failed.
 const SOURCE_PROBE_INTERVAL: Duration = Duration::from_secs(1);
-/// How many guests leave a node at once. They share one link, and a busy guest that gets too little of it never
-/// arrives.
+/// The maximum number of guests that migrate away from a node at the same time. They share one network link, and the
+/// migration of a busy guest never finishes if it gets too little bandwidth.
 const MAX_CONCURRENT_MIGRATIONS: usize = 2;
 
 /// The instances that must migrate away from this node.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Migrations {
-    /// Before a migration: since when its target is not ready. After a failed one: when the source was last probed.
+    /// One time for each instance. Before its migration: since when the destination node is not ready. After a failed
+    /// migration: when the instance was last probed here.
     timers: BTreeMap<ClaimKey, Duration>,
 }
 
 /// What the source of a migration does next.
 pub(super) enum MigrationAction {
     Wait,
-    /// Propose the claims of both ends.
+    /// Propose this command, which records the migration in the claims of the source node and the destination node.
     Propose(Box<Command>),
-    /// Run the agent, to send the instance or to probe it.
+    /// Run the agent with this action: `migrate_to`, or a probe after a failed migration.
     Run(ActionKind),
-    /// Report the migration as failed, because this target has not been ready for too long.
+    /// Report the migration as failed, because this destination node has not been ready for too long.
     GiveUp {
         target: NodeId,
     },
@@ -55,7 +56,8 @@ impl Migrations {
         self.timers.retain(|key, _| steps.iter().any(|step| step.kind == StepKind::MigrateTo && step.key == *key));
     }
 
-    /// First the claims of both ends are committed, then the agent sends the instance.
+    /// Decides what the source node of a migration does next. It first proposes the claims for both nodes. Once they
+    /// are committed, its agent sends the instance.
     pub fn next_action(
         &mut self,
         cx: &Context,
@@ -69,8 +71,8 @@ impl Migrations {
         }
         let Some(assignment) = cx.state.assignment.get(&key.instance) else { return MigrationAction::Wait };
         let target = &assignment.to.node;
-        let is_ready = is_target_ready(cx, target, claim, log_progress);
-        if is_ready {
+        let is_destination_ready = is_target_ready(cx, target, claim, log_progress);
+        if is_destination_ready {
             self.timers.remove(key);
         } else {
             let waiting_since = *self.timers.entry(key.clone()).or_insert(cx.now);
@@ -79,12 +81,12 @@ impl Migrations {
             }
         }
         if claim.phase == Phase::MigratingTo && claim.failure.is_none() {
-            if is_ready {
+            if is_destination_ready {
                 return MigrationAction::Run(ActionKind::MigrateTo);
             }
             return MigrationAction::GiveUp { target: target.clone() };
         }
-        if claim.phase != Phase::Running || must_queue(cx, key, proposals) {
+        if claim.phase != Phase::Running || is_migration_limit_reached(cx, key, proposals) {
             return MigrationAction::Wait;
         }
         MigrationAction::Propose(Box::new(Command::Migrate {
@@ -106,18 +108,19 @@ impl Migrations {
     }
 }
 
-/// Whether a stop must begin with a probe. That is so in two cases. In the first case, no agent has received the guest:
-/// if the hypervisor does not answer, the stop would fail although there is no guest. In the second case, an admin may
-/// have moved the guest away by hand: a stop would succeed here, while the guest runs elsewhere.
+/// Whether a guest must be probed before it is stopped. There are two cases. First, the guest never arrived here: if
+/// the hypervisor does not answer, the stop would fail although there is nothing to stop. Second, an admin may have
+/// moved the guest away by hand: the stop would succeed here while the guest runs elsewhere.
 pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
     claim.never_arrived() || cx.state.may_have_left(key, claim)
 }
 
-/// Whether the instance may be sent to the target. The boot that is in the log must be heard, because another boot
-/// would have no claim on the instance.
+/// Whether the instance may be sent to the node `target`. Heartbeats must arrive from the boot that the log records for
+/// that node, because another boot would have no claim on the instance.
 fn is_target_ready(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &LogProgressTracker) -> bool {
     let Some(node) = cx.state.nodes.get(target) else { return false };
-    // A target that has not read its claim would not stop the instance if it lost its quorum.
+    // The destination node must have applied its new claim. Otherwise it would not stop the instance if it lost the
+    // quorum.
     if claim.phase == Phase::MigratingTo
         && !log_progress.has_applied(cx, target, claim.changed_at)
         && !planted(Planted::MovesBeforeClaimIsRead)
@@ -127,8 +130,9 @@ fn is_target_ready(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &
     cx.contacts.is_boot_heard(target, &node.incarnation.boot, cx.suspect_after())
 }
 
-/// Whether a guest must wait because enough others are leaving this node.
-fn must_queue(cx: &Context, key: &ClaimKey, proposals: &Proposals) -> bool {
+/// Whether a guest's migration must wait, because [`MAX_CONCURRENT_MIGRATIONS`] other guests are already leaving this
+/// node.
+fn is_migration_limit_reached(cx: &Context, key: &ClaimKey, proposals: &Proposals) -> bool {
     if !cx.state.started_guests.contains_key(&key.instance.resource) {
         return false;
     }
