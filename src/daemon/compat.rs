@@ -1,25 +1,28 @@
-//! Sentences that nodes send each other, and from which the receiver must read something back.
+//! Error responses between nodes that are plain text, but that the receiving node must parse.
 //!
 //! Released versions recognize these responses by their first words. So those words never change, and only this module
 //! writes and parses the responses.
 
 use hafen_model::NodeId;
 
-/// The number of the generation follows.
+/// The start of the response to a node that `hafen recover` has left out of the cluster. It is followed by the
+/// generation, a counter that each `hafen recover` increments.
 const LEFT_BEHIND_PREFIX: &str = "the cluster goes on in generation ";
+/// The start of the response to a machine whose node name now belongs to another machine. It is followed by that name.
 const REPLACED_PREFIX: &str = "another machine has taken the place of ";
 
 /// Why a peer no longer accepts this node as a member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Exclusion {
-    /// After `hafen recover`, the cluster continues in this generation without this node.
+    /// An operator ran `hafen recover` on another node, and the cluster continues without this node. `generation`
+    /// counts these recoveries.
     LeftBehind { generation: u64 },
     /// Another machine has joined under the name of this node.
     Replaced,
 }
 
 impl Exclusion {
-    /// Reads the body of an error response. None: it is another error.
+    /// Parses the body of a peer's error response. Returns `None` if the error is not about an exclusion.
     pub fn parse(body: &str) -> Option<Self> {
         if body.starts_with(REPLACED_PREFIX) {
             return Some(Self::Replaced);
@@ -38,7 +41,7 @@ pub(crate) fn left_behind_body(generation: u64) -> String {
     )
 }
 
-/// The body of a response that means [`Exclusion::LeftBehind`], when the log itself refuses a request.
+/// Like [`left_behind_body`], but without the advice. It is sent when the Raft log refuses a request.
 pub(crate) fn short_left_behind_body(generation: u64) -> String {
     format!("{LEFT_BEHIND_PREFIX}{generation}, without this node")
 }

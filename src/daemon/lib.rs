@@ -2,8 +2,9 @@
 //!
 //! It makes no decisions. `reconcile::Node` decides; the daemon performs its effects and returns the results as events.
 //!
-//! Invariants: one daemon per boot and data directory (the log's lock). Nothing runs before the journal of an earlier
-//! daemon is settled. If no listener can be opened, or a port is taken, the start fails with the reason.
+//! Invariants: the log's lock allows only one daemon per data directory. No agent runs until the operations that an
+//! earlier daemon left unfinished are cleaned up. If no listener can be opened, or a port is taken, the start fails
+//! with the reason.
 //!
 //! Modules: `run` starts the daemon and drives the core, `serve` answers requests, `deploy` turns a commit into the
 //! target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
@@ -56,12 +57,14 @@ pub enum DaemonError {
         #[source]
         source: std::io::Error,
     },
+    /// The machine has none of the IP addresses that are configured for this node.
     #[error("none of this node's addresses can be listened on: {reasons}")]
     NoAddress { node: hafen_model::NodeId, reasons: String },
     #[error("`{name}` is not a name of a node: letters, digits, `_`, `.` and `-`, at most 128")]
     BadName { name: String },
     #[error("at least one address is needed")]
     NoAddressGiven,
+    /// `hafen recover` was given the local node as one of the nodes that are off.
     #[error("{node} is this node: it goes on, and is not off")]
     OwnNodeStatedOff { node: hafen_model::NodeId },
 }
@@ -85,7 +88,7 @@ pub struct RunOptions {
 pub enum DaemonExit {
     /// An operator asked the node to leave.
     Left,
-    /// A signal ended the daemon. Its services run on.
+    /// A signal ended the daemon. The node's services keep running.
     Terminated,
 }
 
@@ -94,17 +97,18 @@ pub fn init(options: &InitOptions) -> Result<(), ApiError> {
     build_runtime()?.block_on(membership::setup::init(options)).map_err(to_api_error)
 }
 
-/// Creates the data directory of a further node, with the data that the cluster sends.
+/// Joins this machine to an existing cluster, and creates its data directory from the cluster's response.
 pub fn join(options: &JoinOptions) -> Result<JoinOutcome, ApiError> {
     build_runtime()?.block_on(membership::setup::join(options)).map_err(to_api_error)
 }
 
-/// Makes this node the only voter of a new generation, and returns that generation. Fails while the daemon runs.
+/// Lets this node continue as the only voter after the quorum is lost (`hafen recover`). Returns the new generation, a
+/// counter of such recoveries. Fails while the daemon runs.
 pub fn recover(options: &RecoverOptions) -> Result<u64, ApiError> {
     membership::recover::recover(options).map_err(to_api_error)
 }
 
-/// Tells this node the new addresses of nodes. Fails while the daemon runs.
+/// Stores new IP addresses of nodes in this node's configuration (`hafen renumber`). Fails while the daemon runs.
 pub fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, ApiError> {
     membership::addresses::renumber(options).map_err(to_api_error)
 }
@@ -113,19 +117,20 @@ pub fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, ApiError> 
 pub fn run(options: &RunOptions) -> Result<DaemonExit, ApiError> {
     let runtime = build_runtime()?;
     let options = options.clone();
-    // Run the main task on the worker threads, like the tasks that wake it. On this thread every wake-up would have to
-    // cross threads.
+    // Spawn the main task on the worker threads, where the tasks that wake it run too. If it ran on the calling thread,
+    // every wake-up would need a thread switch.
     let main_task = runtime.spawn(async move { run::run(&options).await });
     let exit = match runtime.block_on(main_task) {
         Ok(result) => result.map_err(to_api_error)?,
         Err(error) => return Err(ApiError::new(ErrorCode::Internal, format!("the daemon ended: {error}"))),
     };
-    // Do not wait for tasks that wait for agents. The agents outlive the daemon, and the next daemon settles them.
+    // Do not wait for running agents to finish. Their processes outlive this daemon, and the next daemon cleans up
+    // after them.
     runtime.shutdown_timeout(SHUTDOWN_TIMEOUT);
     Ok(exit)
 }
 
-/// How long tasks may take to end when the daemon ends.
+/// How long the async runtime waits for its remaining tasks when the daemon exits.
 const SHUTDOWN_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(200);
 
 fn build_runtime() -> Result<tokio::runtime::Runtime, ApiError> {
@@ -151,7 +156,7 @@ fn to_api_error(error: DaemonError) -> ApiError {
     }
 }
 
-/// A hint that could help, unless the message already contains it.
+/// Advice on how to fix an error. `None` if there is no advice, or if the error message already contains it.
 fn hint_for(error: &DaemonError) -> Option<String> {
     use hafen_log::LogError;
     use hafen_net::NetError;

@@ -6,11 +6,13 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::path::Path;
 
-/// The run directory, if it lies in the data directory. Services under other users keep files there.
+/// The name of the subdirectory that replaces `/run/hafen` when a custom data directory is used. Its permissions stay
+/// open, because services that run as other users keep files there.
 pub(super) const RUN_DIR: &str = "run";
 
-/// Removes the permissions of other users from all entries of the data directory. The group keeps its permissions only
-/// where an administrator has chosen that group. The socket has its own rules.
+/// Removes other users' access to the files and subdirectories of the data directory. Group permissions are removed
+/// too, unless an administrator has assigned another group than the daemon's. The API socket and [`RUN_DIR`] are
+/// skipped.
 pub(super) fn restrict_permissions(data_dir: &Path) -> Result<(), DaemonError> {
     for entry in fs::read_dir(data_dir).map_err(DaemonError::file(data_dir))?.flatten() {
         let Ok(metadata) = entry.metadata() else { continue };

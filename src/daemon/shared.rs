@@ -27,7 +27,7 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The services that `run` starts before it creates the [`Daemon`].
+/// The components that `run` starts before it creates the [`Daemon`].
 pub(super) struct DaemonParts {
     pub node_config: LocalNodeConfig,
     pub boot: BootId,
@@ -43,18 +43,21 @@ pub(super) struct DaemonParts {
     pub shutdown: CancellationToken,
 }
 
-/// The daemon, as everything except the core sees it.
+/// The state that the daemon's request handlers and background tasks share.
 pub(super) struct Daemon {
     pub(super) parts: DaemonParts,
     pub(super) event_store: EventStore,
+    /// The current problems that `hafen status` shows, as one message per topic.
     pub(super) conditions: Mutex<BTreeMap<&'static str, String>>,
     push_lock: tokio::sync::Mutex<()>,
-    fetch_hint: OnceLock<mpsc::Sender<()>>,
+    /// Wakes the task that fetches `source.url`.
+    fetch_request_sender: OnceLock<mpsc::Sender<()>>,
     blame_cache: tokio::sync::Mutex<BlameCache>,
     pub(super) signatures: Mutex<SignatureCache>,
     pub(super) webhooks: Webhooks,
     pub(super) api_cache: ApiCache,
     pub(super) consoles: crate::serve::consoles::OpenConsoles,
+    /// The writes of node attributes that agents have asked to delay, as with Pacemaker's dampening.
     pub(super) dampening: Arc<Mutex<Dampening>>,
     /// Whether an operator asked this node to leave the cluster permanently.
     pub(super) leaves_permanently: AtomicBool,
@@ -67,7 +70,7 @@ impl Daemon {
             event_store: EventStore::default(),
             conditions: Mutex::default(),
             push_lock: tokio::sync::Mutex::default(),
-            fetch_hint: OnceLock::new(),
+            fetch_request_sender: OnceLock::new(),
             blame_cache: tokio::sync::Mutex::default(),
             signatures: Mutex::default(),
             webhooks: Webhooks::default(),
@@ -103,7 +106,7 @@ impl Daemon {
     pub fn push_lock(&self) -> &tokio::sync::Mutex<()> {
         &self.push_lock
     }
-    /// The cached commits for `why`. The holder of this lock is the one question that is being answered.
+    /// The cached `git blame` results for `hafen why`. Its lock also ensures that only one such request runs at a time.
     pub fn blame_cache(&self) -> &tokio::sync::Mutex<BlameCache> {
         &self.blame_cache
     }
@@ -121,17 +124,18 @@ impl Daemon {
     pub fn is_isolated(&self) -> bool {
         self.parts.core_status.borrow().is_isolated
     }
-    pub fn set_fetch_hint_sender(&self, hint: mpsc::Sender<()>) {
-        let _ = self.fetch_hint.set(hint);
+    pub fn set_fetch_request_sender(&self, hint: mpsc::Sender<()>) {
+        let _ = self.fetch_request_sender.set(hint);
     }
-    /// Makes this node fetch `source.url`, or tell the leader to do so. Hints that arrive while one is pending are
-    /// dropped.
+    /// Makes this node fetch `source.url`, or asks the leader to fetch it. Does nothing if such a request is already
+    /// pending.
     pub fn request_fetch(&self) {
-        if let Some(hint) = self.fetch_hint.get() {
+        if let Some(hint) = self.fetch_request_sender.get() {
             let _ = hint.try_send(());
         }
     }
-    /// Sets or clears a condition that keeps the cluster from being healthy.
+    /// Sets the message about a problem that `hafen status` shows under `key`, or clears it if `text` is `None`. While
+    /// any message is set, the cluster is not shown as healthy.
     pub fn set_condition(&self, key: &'static str, text: Option<String>) {
         let mut conditions = lock(&self.conditions);
         match text {
@@ -146,15 +150,17 @@ impl Daemon {
             }
         }
     }
-    /// Reads the metadata of fence agents before it is needed, because an agent in Python takes half a second for this.
-    pub async fn prefetch_metadata(&self) {
+    /// Loads the metadata of the fence agents in advance, because a fence agent in Python takes half a second to print
+    /// it.
+    pub async fn prefetch_fence_agent_metadata(&self) {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return };
         let names: BTreeSet<String> = spec.devices.values().map(|device| device.agent.clone()).collect();
         self.runner().catalogue().read(&names).await;
     }
 
-    /// The present agreed time. Tokens and overrides end by this time, and not by the clock of one node.
+    /// The current cluster-wide time in ms, as agreed through the log. Tokens and overrides expire by this time, not by
+    /// the clock of a single node.
     pub fn agreed_ms(&self) -> u64 {
         let state = self.log().state();
         let (seen_ms, seen_at) = self.parts.core_status.borrow().agreed_time;

@@ -1,4 +1,4 @@
-//! Builds small specs with short calls, for schedules, scripts and tests.
+//! A builder for small cluster specs, used by schedules, scripts and tests.
 
 use hafen_model::watchdog::WATCHDOG_AGENT;
 use hafen_model::*;
@@ -43,7 +43,8 @@ impl SimSpecBuilder {
         self.spec.devices.insert(name.clone(), FencingDevice::new("fence_dummy"));
     }
 
-    /// Gives a node this number of fencing levels with one device each, or one level with this number of devices.
+    /// Gives a node `count` fencing devices. They form one fencing level if `in_one_level` is set, and otherwise one
+    /// fencing level each.
     pub fn set_fencing_levels(&mut self, node: &str, count: usize, in_one_level: bool) {
         let names: Vec<DeviceId> = (1..=count).map(|number| DeviceId::new(format!("pdu{number}-{node}"))).collect();
         for name in &names {
@@ -95,7 +96,8 @@ impl SimSpecBuilder {
         self.spec.clones.get_mut(name).expect("it was inserted above")
     }
 
-    /// Orders `first` before `then`. Each is the name of a resource, which means its start, or `name.Promote`.
+    /// Adds an order constraint: `first` before `then`. Each argument is a resource name, which means the start of that
+    /// resource, or `name.Promote` for its promotion.
     pub fn order(&mut self, first: &str, then: &str) -> &mut Order {
         let name = format!("{first}-{then}");
         self.spec.orders.insert(name.clone(), Order::new(parse_order_end(first), parse_order_end(then)));
@@ -109,7 +111,7 @@ impl SimSpecBuilder {
         self.spec.colocations.get_mut(&name).expect("it was inserted above")
     }
 
-    pub fn locate(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) {
+    pub fn add_location(&mut self, resource: &str, node: &str, strength: Strength, weight: u32) {
         let nodes = NodeSelector::Names(vec![node.into()]);
         let location = Location { strength, weight, ..Location::new(resource, nodes) };
         let name = format!("{resource}-{node}-{}", self.spec.locations.len());

@@ -14,7 +14,8 @@ use std::time::{Duration, Instant};
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SimOutcome {
     Passed,
-    /// A promise was broken, a script did not end as it says, or a planted fault was not found.
+    /// An invariant was violated, an expectation of a script was not met, or a deliberately injected bug was not
+    /// detected.
     Failed,
 }
 
@@ -79,7 +80,8 @@ enum SimCommand {
     },
 }
 
-/// Runs a command. `program` is how the user calls the simulator; printed advice begins with it.
+/// Runs a simulator command. `program` is the name under which the user invoked the simulator; it is used in printed
+/// example commands.
 pub fn run(args: &SimArgs, program: &str) -> Result<SimOutcome, CommandError> {
     #[cfg(feature = "mutants")]
     hafen_model::planted::plant(args.plant);
@@ -101,12 +103,12 @@ fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Re
         format!("seed {seed}: {} nodes, {} faults\n", full_schedule.spec.nodes.len(), full_schedule.faults.len());
     text.push_str(&header);
     for (index, planned_fault) in full_schedule.faults.iter().enumerate() {
-        let left_out =
+        let left_out_suffix =
             if only.is_some_and(|fault_indexes| !fault_indexes.contains(&index)) { "  (left out)" } else { "" };
         let at_seconds = planned_fault.at_ms as f64 / 1_000.0;
-        text.push_str(&format!("  {index}: at {at_seconds:.1} s {}{left_out}\n", planned_fault.fault));
+        text.push_str(&format!("  {index}: at {at_seconds:.1} s {}{left_out_suffix}\n", planned_fault.fault));
     }
-    let (lines, verdict) = crate::run_with_trace(&schedule);
+    let (lines, run_result) = crate::run_with_trace(&schedule);
     let min_level = if verbose { TraceLevel::Detail } else { TraceLevel::Step };
     for line in lines.iter().filter(|line| line.level >= min_level) {
         let prefix = match line.level {
@@ -117,7 +119,7 @@ fn replay(program: &str, seed: u64, only: Option<&[usize]>, verbose: bool) -> Re
         text.push_str(&format!("{:>8.3} s  {prefix}{}\n", line.at_ms as f64 / 1_000.0, line.text));
     }
     print(&text)?;
-    Ok(match verdict {
+    Ok(match run_result {
         Ok(stats) => {
             eprintln!("nothing is broken: {} entries, {} s simulated", stats.entries, stats.simulated_ms / 1_000);
             SimOutcome::Passed
@@ -141,7 +143,7 @@ fn print_minimal_faults(program: &str, schedule: &Schedule, violation: &Violatio
 
 fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Result<SimOutcome, CommandError> {
     let jobs = jobs.or_else(|| std::thread::available_parallelism().ok().map(usize::from)).unwrap_or(1).max(1);
-    let end = from.saturating_add(seeds);
+    let end_seed = from.saturating_add(seeds);
     let next_seed = AtomicU64::new(from);
     let passed_count = AtomicU64::new(0);
     let failing_seed = AtomicU64::new(u64::MAX);
@@ -154,7 +156,7 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
             scope.spawn(|| {
                 while failing_seed.load(Ordering::Relaxed) == u64::MAX {
                     let seed = next_seed.fetch_add(1, Ordering::Relaxed);
-                    if seed >= end {
+                    if seed >= end_seed {
                         return;
                     }
                     match run_seed(seed) {
@@ -171,7 +173,7 @@ fn run_seeds(program: &str, seeds: u64, from: u64, jobs: Option<usize>) -> Resul
         }
         scope.spawn(|| {
             let mut last_progress_at = Instant::now();
-            while next_seed.load(Ordering::Relaxed) < end && failing_seed.load(Ordering::Relaxed) == u64::MAX {
+            while next_seed.load(Ordering::Relaxed) < end_seed && failing_seed.load(Ordering::Relaxed) == u64::MAX {
                 std::thread::sleep(Duration::from_millis(100));
                 if last_progress_at.elapsed() >= Duration::from_secs(10) {
                     last_progress_at = Instant::now();
@@ -255,8 +257,8 @@ fn planted_faults() -> impl Iterator<Item = Planted> {
     crate::mutants::EXPECTED_VIOLATIONS.iter().map(|(fault, _)| *fault)
 }
 
-/// Tests the checks of the simulation. First all seeds must pass without a planted fault. Then the right check must
-/// find each planted fault within these seeds; otherwise the checks have a gap.
+/// Runs mutation tests on the simulator's checkers. First, all seeds must pass with the unmodified code. Then each
+/// injected bug must be detected by an expected checker within the same seeds.
 #[cfg(feature = "mutants")]
 fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
     let mut outcome = run_seeds(program, seeds, 1, None)?;
@@ -277,7 +279,8 @@ fn run_mutants(program: &str, seeds: u64, only: &[Planted]) -> Result<SimOutcome
     Ok(outcome)
 }
 
-/// The work of one thread: takes the next planted fault and searches for it, until none is left.
+/// The loop of one worker thread: takes the next bug to inject and runs seeds until a checker detects it. Ends when no
+/// bug is left.
 #[cfg(feature = "mutants")]
 fn search_mutants(next_index: &AtomicU64, seeds: u64, only: &[Planted]) -> Result<SimOutcome, CommandError> {
     let mut outcome = SimOutcome::Passed;

@@ -43,14 +43,15 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use world::Sim;
 
-/// By this time, ms, everything runs. The first fault comes later.
+/// The simulated time in ms by which a new cluster runs all its services. The first fault comes after it.
 const STARTUP_MS: u64 = schedule::FIRST_FAULT_MS - 200;
 
 /// The result of a run.
 pub type RunResult = Result<RunStats, Violation>;
 
 thread_local! {
-    /// Clusters that have already been started, by their number. Reusing them saves half of the time of a run.
+    /// Simulations that have completed their startup phase, by cluster id. Cloning one of them halves the time of a
+    /// run.
     static STARTED_CLUSTERS: RefCell<BTreeMap<u64, Sim>> = const { RefCell::new(BTreeMap::new()) };
 }
 
@@ -75,7 +76,8 @@ pub fn run(schedule: &Schedule) -> RunResult {
     sim.run()
 }
 
-/// Forgets the started clusters, because the code now behaves differently.
+/// Clears the cache of started clusters. Call this when a bug is injected or removed, because the startup may then
+/// differ.
 #[cfg(feature = "mutants")]
 fn clear_cache() {
     STARTED_CLUSTERS.with_borrow_mut(BTreeMap::clear);
@@ -86,9 +88,9 @@ pub fn run_with_trace(schedule: &Schedule) -> (Vec<TraceLine>, RunResult) {
     let mut sim = Sim::new(schedule);
     sim.enable_trace();
     let startup = if schedule.has_early_faults { Ok(()) } else { sim.run_until(STARTUP_MS) };
-    let verdict = startup.and_then(|()| {
+    let run_result = startup.and_then(|()| {
         sim.schedule_faults(schedule);
         sim.run()
     });
-    (sim.trace().to_vec(), verdict)
+    (sim.trace().to_vec(), run_result)
 }

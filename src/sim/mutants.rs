@@ -7,15 +7,16 @@ use super::{Invariant, Schedule, run};
 use Invariant as I;
 use hafen_model::planted::{Planted, plant};
 
-/// The number of seeds in which each error must be found.
+/// The number of seeds within which the checkers must detect each injected bug.
 pub const MAX_SEEDS: u64 = 10_000;
 
-/// The invariants that each error may break. Breaking any one of them counts as found.
+/// For each bug that can be injected, the invariants that it may violate. A violation of any one of them counts as
+/// detection.
 pub const EXPECTED_VIOLATIONS: &[(Planted, &[Invariant])] = &[
     (Planted::GrantedPastLimit, &[I::Limits, I::Claims]),
     (Planted::PromotedPastLimit, &[I::Limits]),
-    // With a report for an earlier claim, the log also believes that a service runs, and starts the services that need
-    // it.
+    // With this bug, the log also accepts a report about an earlier claim. It then wrongly believes that the service
+    // runs, and starts the services that depend on it.
     (Planted::KeyWithoutEpoch, &[I::Evidence, I::Claims, I::Limits, I::Release, I::Order]),
     (Planted::EpochRepeats, &[I::Claims]),
     (Planted::ReleasedByMonitor, &[I::Evidence, I::Limits, I::Claims]),
@@ -79,7 +80,7 @@ pub const EXPECTED_VIOLATIONS: &[(Planted, &[Invariant])] = &[
     (Planted::FailedStopLosesQuorum, &[I::Harmless]),
 ];
 
-/// The result of a search.
+/// The first violation that the checkers reported for an injected bug.
 #[derive(Debug, Clone)]
 pub struct MutantDetection {
     pub seed: u64,
@@ -89,7 +90,7 @@ pub struct MutantDetection {
     pub is_expected: bool,
 }
 
-/// Searches for a deliberate error with `seeds` seeds. None: no checker reported anything.
+/// Injects a bug, and runs up to `seeds` seeds until a checker reports a violation. Returns `None` if none does.
 pub fn detect_mutant(fault: Planted, expected: &[Invariant], seeds: u64) -> Option<MutantDetection> {
     super::clear_cache();
     plant(Some(fault));

@@ -12,22 +12,24 @@ use hafen_state::{OverrideKind, OverrideScope};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The earliest time of the first fault, ms. At this time everything has just started. One seed in
-/// [`EARLY_FAULTS_ONE_IN`] begins its faults earlier.
+/// The usual earliest time of the first fault, in ms. By then all services have just started. In one of
+/// [`EARLY_FAULTS_ONE_IN`] seeds, the faults begin earlier.
 pub const FIRST_FAULT_MS: u64 = 3_500;
 const EARLY_FAULTS_ONE_IN: u64 = 8;
-/// The number of different clusters. Each is started only once, and all its schedules continue from there.
+/// The number of different clusters that seeds choose from. The startup of each is simulated only once, and all
+/// schedules for that cluster continue from a copy of it.
 pub const CLUSTER_COUNT: u64 = 128;
-/// One in so many seeds has services with files.
+/// In one of this many seeds, the cluster has services with rendered configuration files.
 const FILES_ONE_IN: u64 = 8;
-/// One seed in so many has a cluster with a guest.
+/// In one of this many seeds, the cluster runs a guest.
 const GUEST_ONE_IN: u64 = 12;
-/// One seed in so many has a replicated database and manifests that keep changing.
+/// In one of this many seeds, the cluster has a replicated database, and commits keep changing its manifests.
 const COMMITS_ONE_IN: u64 = 6;
 /// The limits for the number of faults in a schedule. Several faults can overlap.
 const MIN_FAULTS: u64 = 1;
 const MAX_FAULTS: u64 = 9;
-/// One seed in this many begins with a combination of faults that random choice would hardly produce.
+/// In one of this many seeds, the schedule begins with a predefined combination of faults that random choice would
+/// rarely produce.
 const SCENARIO_ONE_IN: u64 = 6;
 /// In one seed of this many, the TCP port of a node is closed, and no other fault happens.
 const CLOSED_PORT_ONE_IN: u64 = 100;
@@ -39,7 +41,7 @@ pub(super) const MAX_LINK_DELAY_MS: u64 = 9_000;
 /// A fault and its time.
 #[derive(Debug, Clone)]
 pub struct PlannedFault {
-    /// The time since the beginning, ms.
+    /// The time of the fault, in ms since the start of the simulation.
     pub at_ms: u64,
     pub fault: Fault,
 }
@@ -50,17 +52,16 @@ impl PlannedFault {
     }
 }
 
-/// Everything that is decided before a run.
+/// The input of one simulation run: the cluster, and the faults with their times.
 #[derive(Debug, Clone)]
 pub struct Schedule {
     pub seed: u64,
-    /// The number of its cluster, below [`CLUSTER_COUNT`]. Schedules with the same number have the same cluster and
-    /// the same beginning.
+    /// Identifies the cluster. Schedules with the same id have the same spec and the same startup phase.
     pub cluster_id: u64,
-    /// Faults already happen while the cluster starts.
+    /// Whether faults already happen while the cluster is starting.
     pub has_early_faults: bool,
     pub spec: Spec,
-    /// The feature levels of the installed versions that differ from this build.
+    /// The feature level of each node that runs an older version than this build.
     pub feature_levels: BTreeMap<NodeId, u32>,
     pub faults: Vec<PlannedFault>,
 }
@@ -109,14 +110,14 @@ impl Schedule {
         // If the first member had a newer version than the others, they could not join. So all versions are the same
         // while a cluster starts.
         if cluster_rng.one_in(10) && !has_early_faults {
-            let level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
-            feature_levels = names[..host_count].iter().map(|name| ((*name).into(), level)).collect();
+            let feature_level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
+            feature_levels = names[..host_count].iter().map(|name| ((*name).into(), feature_level)).collect();
         }
-        let mut at = if has_early_faults { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
+        let mut at_ms = if has_early_faults { rng.range(0, FIRST_FAULT_MS) } else { FIRST_FAULT_MS };
         let mut faults = Vec::new();
         if rng.one_in(SCENARIO_ONE_IN) {
-            faults = random_scenario(&spec, host_count, at, &mut rng);
-            at += MAX_FAULT_GAP_MS;
+            faults = random_scenario(&spec, host_count, at_ms, &mut rng);
+            at_ms += MAX_FAULT_GAP_MS;
         }
         if feature_levels.is_empty() && rng.one_in(CLOSED_PORT_ONE_IN) {
             // Add no other fault, so that every effect comes from this one.
@@ -127,12 +128,12 @@ impl Schedule {
                 has_early_faults,
                 spec,
                 feature_levels,
-                faults: vec![PlannedFault { at_ms: at, fault }],
+                faults: vec![PlannedFault { at_ms, fault }],
             };
         }
         for _ in 0..rng.range(MIN_FAULTS, MAX_FAULTS + 1) {
-            at += rng.range(50, MAX_FAULT_GAP_MS);
-            faults.push(PlannedFault::new(at, random_fault(&spec, &feature_levels, host_count, &mut rng)));
+            at_ms += rng.range(50, MAX_FAULT_GAP_MS);
+            faults.push(PlannedFault::new(at_ms, random_fault(&spec, &feature_levels, host_count, &mut rng)));
         }
         Self { seed, cluster_id, has_early_faults, spec, feature_levels, faults }
     }
@@ -144,8 +145,8 @@ impl Schedule {
     }
 }
 
-/// Creates the spec of a cluster: groups and services that depend on each other, sometimes with a promotable clone
-/// below them.
+/// Creates the spec of a random cluster. It has a group and services that depend on each other, and sometimes a
+/// promotable clone on which the group depends.
 fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
     let mut builder = SimSpecBuilder::new(nodes);
     builder.resources(&["db", "fs", "ip", "web"]);
@@ -182,7 +183,7 @@ fn random_cluster(nodes: &[&str], rng: &mut Rng) -> Spec {
             _ => {}
         }
     }
-    // In some clusters, only watchdogs fence. Resources that freeze without a quorum cannot be combined with that.
+    // Some clusters use only watchdogs for fencing. Their resources must stop when the quorum is lost.
     let has_watchdogs = nodes.len() >= 3 && rng.one_in(5);
     if has_watchdogs {
         for node in nodes {
@@ -249,7 +250,7 @@ pub fn shorten_timeouts(resource: &mut Resource) {
         if *name == OpName::Monitor {
             operation.interval = Duration::from_secs(3);
         }
-        // Keep a setting that a script has chosen.
+        // Fence after a failed stop, unless a script has chosen another policy than the default.
         if *name == OpName::Stop && operation.on_fail == OnFail::Restart {
             operation.on_fail = OnFail::Fence;
         }
@@ -261,27 +262,27 @@ fn fault_during_migration(
     spec: &Spec,
     resource: &ResourceId,
     host_count: usize,
-    at: u64,
+    at_ms: u64,
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
-    // The migration fails, and its target can neither probe nor stop the service.
+    // In this variant the migration fails, and the destination host can neither probe nor stop the service.
     let is_target_stuck = rng.one_in(4);
     let mut kind = *rng.pick(&[ActionKind::MigrateTo, ActionKind::MigrateTo, ActionKind::MigrateFrom]);
-    let mut mode =
+    let mut behavior =
         *rng.pick(&[Behavior::Hangs, Behavior::Hangs, Behavior::Fails, Behavior::ReportsFalsely, Behavior::Slow]);
     if is_target_stuck {
         kind = ActionKind::MigrateTo;
-        mode = Behavior::Fails;
+        behavior = Behavior::Fails;
     }
     let mut faults = Vec::new();
     for host in 0..host_count {
-        faults.push(PlannedFault::new(at + 50, agent_fault(host, resource, kind, mode)));
+        faults.push(PlannedFault::new(at_ms + 50, agent_fault(host, resource, kind, behavior)));
     }
     let target = rng.index_below(host_count);
-    faults.push(PlannedFault::new(at + 100, move_fault(resource, target)));
+    faults.push(PlannedFault::new(at_ms + 100, move_fault(resource, target)));
     if is_target_stuck {
         for kind in [ActionKind::Probe, ActionKind::Stop] {
-            faults.push(PlannedFault::new(at + 60, agent_fault(target, resource, kind, Behavior::Fails)));
+            faults.push(PlannedFault::new(at_ms + 60, agent_fault(target, resource, kind, Behavior::Fails)));
         }
         return faults;
     }
@@ -295,25 +296,25 @@ fn fault_during_migration(
         5 => Fault::Move { resource: resource.clone(), host },
         _ => return faults,
     };
-    faults.push(PlannedFault { at_ms: at + rng.range(200, 3_000), fault });
+    faults.push(PlannedFault { at_ms: at_ms + rng.range(200, 3_000), fault });
     faults
 }
 
-/// A service moves back and forth while answers of the log are lost. So a node's report about it may be committed late,
-/// when the node already has a new claim.
-fn late_report_scenario(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let first = rng.index_below(host_count);
-    let second = rng.index_below(host_count);
-    let return_at = at + rng.range(900, 2_500);
+/// Moves a service back and forth while the outcomes of proposals get lost. A node's report about an old claim may then
+/// be committed late, when the node already has a new claim.
+fn late_report_scenario(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let first_host = rng.index_below(host_count);
+    let second_host = rng.index_below(host_count);
+    let return_at = at_ms + rng.range(900, 2_500);
     let mut faults = vec![
-        PlannedFault::new(at + 100, move_fault(resource, first)),
-        PlannedFault::new(at + rng.range(110, 600), random_lost_replies(rng)),
-        PlannedFault::new(return_at, move_fault(resource, second)),
+        PlannedFault::new(at_ms + 100, move_fault(resource, first_host)),
+        PlannedFault::new(at_ms + rng.range(110, 600), random_lost_replies(rng)),
+        PlannedFault::new(return_at, move_fault(resource, second_host)),
     ];
     if rng.one_in(2) {
         faults.push(PlannedFault::new(return_at + rng.range(20, 600), random_lost_replies(rng)));
     }
-    faults.push(PlannedFault::new(return_at + rng.range(900, 2_500), move_fault(resource, first)));
+    faults.push(PlannedFault::new(return_at + rng.range(900, 2_500), move_fault(resource, first_host)));
     faults
 }
 
@@ -322,20 +323,20 @@ fn random_lost_replies(rng: &mut Rng) -> Fault {
 }
 
 /// A service dies just before its stop, and the stop takes long. Meanwhile a monitor reports that the service is gone.
-fn death_before_slow_stop(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let mode = *rng.pick(&[Behavior::Hangs, Behavior::Slow, Behavior::Slow]);
+fn death_before_slow_stop(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let behavior = *rng.pick(&[Behavior::Hangs, Behavior::Slow, Behavior::Slow]);
     let mut faults = Vec::new();
     for host in 0..host_count {
-        faults.push(PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Stop, mode)));
+        faults.push(PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, behavior)));
     }
-    faults.push(PlannedFault::new(at + 100, move_fault(resource, rng.index_below(host_count))));
-    faults.push(PlannedFault::new(at + rng.range(60, 700), Fault::ServiceDies { resource: resource.clone() }));
+    faults.push(PlannedFault::new(at_ms + 100, move_fault(resource, rng.index_below(host_count))));
+    faults.push(PlannedFault::new(at_ms + rng.range(60, 700), Fault::ServiceDies { resource: resource.clone() }));
     faults
 }
 
-/// A running node is cut off from the network, and one of the devices in its fencing level does nothing. The level
-/// works only if all its devices do.
-fn partly_working_level(spec: &Spec, at: u64, rng: &mut Rng) -> Option<Vec<PlannedFault>> {
+/// Isolates a running node while one device of its fencing level does not work. Fencing must fail, because a fencing
+/// level needs all its devices.
+fn partly_working_fencing_level(spec: &Spec, at_ms: u64, rng: &mut Rng) -> Option<Vec<PlannedFault>> {
     let mut hosts = Vec::new();
     for (host, node) in spec.nodes.values().enumerate() {
         if node.fencing.iter().any(|level| level.len() > 1) {
@@ -346,16 +347,16 @@ fn partly_working_level(spec: &Spec, at: u64, rng: &mut Rng) -> Option<Vec<Plann
         return None;
     }
     let host = *rng.pick(&hosts);
-    let ms = rng.range(8_000, 20_000);
+    let duration_ms = rng.range(8_000, 20_000);
     let faults = [
-        Fault::DeviceMisbehaves { host, mode: Behavior::PartlyWorks, duration_ms: ms },
-        Fault::Isolated { host, duration_ms: ms },
+        Fault::DeviceMisbehaves { host, behavior: Behavior::PartlyWorks, duration_ms },
+        Fault::Isolated { host, duration_ms },
     ];
-    Some(faults.into_iter().map(|fault| PlannedFault { at_ms: at + 50, fault }).collect())
+    Some(faults.into_iter().map(|fault| PlannedFault { at_ms: at_ms + 50, fault }).collect())
 }
 
 /// An admin moves a service by hand, and a second fault happens before the cluster has noticed the move.
-fn manual_move_scenario(resource: &ResourceId, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+fn manual_move_scenario(resource: &ResourceId, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let host = rng.index_below(host_count);
     let other = rng.index_below(host_count);
     let resource = resource.clone();
@@ -363,49 +364,51 @@ fn manual_move_scenario(resource: &ResourceId, host_count: usize, at: u64, rng: 
     let second_fault = match rng.range(0, 5) {
         0 => Fault::PowerCut { host: other, duration_ms: rng.range(1_000, 9_000) },
         1 => Fault::DaemonKilled { host: other, duration_ms: rng.range(100, 3_000) },
-        2 => Fault::PushParams { resource },
+        2 => Fault::ParameterChangePushed { resource },
         3 => Fault::LeaderStepsDown,
         _ => Fault::Move { resource, host: other },
     };
     vec![
-        PlannedFault { at_ms: at + 50, fault: manual_move },
-        PlannedFault { at_ms: at + rng.range(60, 3_500), fault: second_fault },
+        PlannedFault { at_ms: at_ms + 50, fault: manual_move },
+        PlannedFault { at_ms: at_ms + rng.range(60, 3_500), fault: second_fault },
     ]
 }
 
-/// A machine is set back to a time at which it ran more services than now.
-fn snapshot_restore_scenario(spec: &Spec, host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let ms = rng.range(3_000, 9_000);
-    let drain = drain_fault(spec, host, ms + 6_000);
+/// Takes a snapshot of a machine, drains the node, and restores the snapshot. The machine then runs services that have
+/// moved elsewhere.
+fn snapshot_restore_scenario(spec: &Spec, host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let duration_ms = rng.range(3_000, 9_000);
+    let drain = drain_fault(spec, host, duration_ms + 6_000);
     vec![
-        PlannedFault { at_ms: at + 50, fault: Fault::SnapshotRestored { host, duration_ms: ms } },
-        PlannedFault { at_ms: at + 100, fault: drain },
+        PlannedFault { at_ms: at_ms + 50, fault: Fault::SnapshotRestored { host, duration_ms } },
+        PlannedFault { at_ms: at_ms + 100, fault: drain },
     ]
 }
 
 /// A device reports "off" for a running node, long enough for the cluster to notice. Then the node must be fenced.
-fn false_off_scenario(host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
-    let false_off = Fault::DeviceMisbehaves { host, mode: Behavior::ReportsFalsely, duration_ms: 30_000 };
+fn false_off_scenario(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+    let false_off = Fault::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, duration_ms: 30_000 };
     let isolation = Fault::Isolated { host, duration_ms: rng.range(8_000, 16_000) };
     vec![
-        PlannedFault { at_ms: at + 50, fault: false_off },
-        PlannedFault { at_ms: at + rng.range(6_000, 12_000), fault: isolation },
+        PlannedFault { at_ms: at_ms + 50, fault: false_off },
+        PlannedFault { at_ms: at_ms + rng.range(6_000, 12_000), fault: isolation },
     ]
 }
 
-/// A combination of faults that random choice would hardly produce.
-fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+/// Picks one of the predefined combinations of faults that random choice would rarely produce.
+fn random_scenario(spec: &Spec, host_count: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let host = rng.index_below(host_count);
     let other = rng.index_below(host_count);
     let names: Vec<&ResourceId> = spec.resources.keys().collect();
     let resource = (*rng.pick(&names)).clone();
-    let movable: Vec<&ResourceId> =
+    let migratable_resources: Vec<&ResourceId> =
         spec.resources.iter().filter(|(_, candidate)| candidate.migratable).map(|(name, _)| name).collect();
     let has_watchdogs = spec.devices.values().any(FencingDevice::is_watchdog);
-    // With watchdogs, choose slow messages more often: they are what endangers a lease.
-    let choice = if has_watchdogs && rng.one_in(2) { 0 } else { rng.range(0, 13) };
-    if choice == 8
-        && let Some(faults) = partly_working_level(spec, at, rng)
+    // In clusters with watchdogs, choose the scenario with slow links more often, because delayed messages are the main
+    // risk for watchdog leases.
+    let scenario_index = if has_watchdogs && rng.one_in(2) { 0 } else { rng.range(0, 13) };
+    if scenario_index == 8
+        && let Some(faults) = partly_working_fencing_level(spec, at_ms, rng)
     {
         return faults;
     }
@@ -416,69 +419,77 @@ fn random_scenario(spec: &Spec, host_count: usize, at: u64, rng: &mut Rng) -> Ve
             duration_ms: rng.range(3_000, 6_000),
         };
         let isolation = Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) };
-        return vec![PlannedFault::new(at + 50, maintenance), PlannedFault::new(at + rng.range(800, 2_500), isolation)];
+        return vec![
+            PlannedFault::new(at_ms + 50, maintenance),
+            PlannedFault::new(at_ms + rng.range(800, 2_500), isolation),
+        ];
     }
-    match choice {
-        12 => false_off_scenario(host, at, rng),
+    match scenario_index {
+        12 => false_off_scenario(host, at_ms, rng),
         11 => vec![PlannedFault::new(
-            at + rng.range(50, 3_000),
+            at_ms + rng.range(50, 3_000),
             Fault::Recover { host, duration_ms: rng.range(4_000, 12_000) },
         )],
-        10 => snapshot_restore_scenario(spec, host, at, rng),
-        9 if !movable.is_empty() => {
-            let resource = *rng.pick(&movable);
-            manual_move_scenario(resource, host_count, at, rng)
+        10 => snapshot_restore_scenario(spec, host, at_ms, rng),
+        9 if !migratable_resources.is_empty() => {
+            let resource = *rng.pick(&migratable_resources);
+            manual_move_scenario(resource, host_count, at_ms, rng)
         }
-        7 => late_report_scenario(&resource, host_count, at, rng),
-        6 => death_before_slow_stop(&resource, host_count, at, rng),
-        5 if !movable.is_empty() => {
-            let resource = *rng.pick(&movable);
-            fault_during_migration(spec, resource, host_count, at, rng)
+        7 => late_report_scenario(&resource, host_count, at_ms, rng),
+        6 => death_before_slow_stop(&resource, host_count, at_ms, rng),
+        5 if !migratable_resources.is_empty() => {
+            let resource = *rng.pick(&migratable_resources);
+            fault_during_migration(spec, resource, host_count, at_ms, rng)
         }
-        0 => slow_links_then_isolation(host, at, rng),
-        1 => hanging_stop_without_lease(&resource, host, host_count, at, rng),
-        2 => daemon_killed_during_start(&resource, host, at, rng),
-        _ => manual_start_without_daemon(&resource, host, other, at, rng),
+        0 => slow_links_then_isolation(host, at_ms, rng),
+        1 => hanging_stop_without_lease(&resource, host, host_count, at_ms, rng),
+        2 => daemon_killed_during_start(&resource, host, at_ms, rng),
+        _ => manual_start_without_daemon(&resource, host, other, at_ms, rng),
     }
 }
 
-/// The messages of a node are slow, so its last acknowledgement is old when it loses its network.
-fn slow_links_then_isolation(host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+/// Slows the links of a node, and then isolates it. The last acknowledgement of its heartbeats is then already old when
+/// it arrives.
+fn slow_links_then_isolation(host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     let extra_delay_ms = rng.range(3_000, MAX_LINK_DELAY_MS);
     let cut_after_ms = rng.range(4_000, 12_000);
     vec![
-        PlannedFault::new(at + 50, Fault::SlowLinks { host, extra_delay_ms, duration_ms: cut_after_ms + 12_000 }),
-        PlannedFault::new(at + cut_after_ms, Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) }),
+        PlannedFault::new(at_ms + 50, Fault::SlowLinks { host, extra_delay_ms, duration_ms: cut_after_ms + 12_000 }),
+        PlannedFault::new(at_ms + cut_after_ms, Fault::Isolated { host, duration_ms: rng.range(16_000, 24_000) }),
     ]
 }
 
-/// No message leaves a node any more, and the stop of one of its services hangs.
+/// Blocks all outgoing messages of a node, while the stop of one of its services hangs.
 fn hanging_stop_without_lease(
     resource: &ResourceId,
     host: usize,
     host_count: usize,
-    at: u64,
+    at_ms: u64,
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
     let duration_ms = rng.range(18_000, 24_000);
     // The last acknowledgements of the leader arrive late.
     let slow_links = Fault::SlowLinks { host, extra_delay_ms: rng.range(2_500, 5_000), duration_ms: 9_000 };
     let mut faults = vec![
-        PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Stop, Behavior::Hangs)),
-        PlannedFault::new(at + 300, slow_links),
+        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, Behavior::Hangs)),
+        PlannedFault::new(at_ms + 300, slow_links),
     ];
     for other in (0..host_count).filter(|other| *other != host) {
-        faults.push(PlannedFault::new(at + 300, Fault::LinkCut { host, other, both_directions: false, duration_ms }));
+        faults
+            .push(PlannedFault::new(at_ms + 300, Fault::LinkCut { host, other, both_directions: false, duration_ms }));
     }
     faults
 }
 
 /// A daemon is killed while the start of a service hangs.
-fn daemon_killed_during_start(resource: &ResourceId, host: usize, at: u64, rng: &mut Rng) -> Vec<PlannedFault> {
+fn daemon_killed_during_start(resource: &ResourceId, host: usize, at_ms: u64, rng: &mut Rng) -> Vec<PlannedFault> {
     vec![
-        PlannedFault::new(at + 50, agent_fault(host, resource, ActionKind::Start, Behavior::Hangs)),
-        PlannedFault::new(at + 100, move_fault(resource, host)),
-        PlannedFault::new(at + rng.range(600, 2_000), Fault::DaemonKilled { host, duration_ms: rng.range(200, 1_200) }),
+        PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Start, Behavior::Hangs)),
+        PlannedFault::new(at_ms + 100, move_fault(resource, host)),
+        PlannedFault::new(
+            at_ms + rng.range(600, 2_000),
+            Fault::DaemonKilled { host, duration_ms: rng.range(200, 1_200) },
+        ),
     ]
 }
 
@@ -487,19 +498,19 @@ fn manual_start_without_daemon(
     resource: &ResourceId,
     host: usize,
     other: usize,
-    at: u64,
+    at_ms: u64,
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
     vec![
-        PlannedFault::new(at + 50, Fault::DaemonKilled { host, duration_ms: rng.range(1_200, 3_000) }),
-        PlannedFault::new(at + 100, Fault::StartedByHand { host, resource: resource.clone() }),
-        PlannedFault::new(at + 150, agent_fault(host, resource, ActionKind::Probe, Behavior::Hangs)),
-        PlannedFault::new(at + rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
+        PlannedFault::new(at_ms + 50, Fault::DaemonKilled { host, duration_ms: rng.range(1_200, 3_000) }),
+        PlannedFault::new(at_ms + 100, Fault::StartedByHand { host, resource: resource.clone() }),
+        PlannedFault::new(at_ms + 150, agent_fault(host, resource, ActionKind::Probe, Behavior::Hangs)),
+        PlannedFault::new(at_ms + rng.range(200, 1_500), Fault::PowerCut { host: other, duration_ms: 9_000 }),
     ]
 }
 
-fn agent_fault(host: usize, resource: &ResourceId, kind: ActionKind, mode: Behavior) -> Fault {
-    Fault::AgentMisbehaves { host, resource: resource.clone(), kind, mode }
+fn agent_fault(host: usize, resource: &ResourceId, kind: ActionKind, behavior: Behavior) -> Fault {
+    Fault::AgentMisbehaves { host, resource: resource.clone(), kind, behavior }
 }
 
 fn move_fault(resource: &ResourceId, host: usize) -> Fault {
@@ -510,11 +521,11 @@ fn node_name(spec: &Spec, host: usize) -> NodeId {
     spec.nodes.keys().nth(host).cloned().unwrap_or_default()
 }
 
-fn drain_fault(spec: &Spec, host: usize, ms: u64) -> Fault {
-    Fault::Override { scope: OverrideScope::Node(node_name(spec, host)), kind: OverrideKind::Drain, duration_ms: ms }
+fn drain_fault(spec: &Spec, host: usize, duration_ms: u64) -> Fault {
+    Fault::Override { scope: OverrideScope::Node(node_name(spec, host)), kind: OverrideKind::Drain, duration_ms }
 }
 
-/// An override that an operator sets now and then.
+/// Picks a random override that an operator sets for a short time.
 fn random_override(spec: &Spec, host: usize, resource: ResourceId, rng: &mut Rng) -> Fault {
     let node = node_name(spec, host);
     let has_watchdogs = spec.devices.values().any(FencingDevice::is_watchdog);
@@ -530,7 +541,7 @@ fn random_override(spec: &Spec, host: usize, resource: ResourceId, rng: &mut Rng
     Fault::Override { scope, kind, duration_ms: rng.range(500, 6_000) }
 }
 
-/// The duration of a fault, ms. Now and then it is longer than a lease.
+/// Picks a random duration for a fault, in ms. One in six is longer than a watchdog lease.
 fn random_duration(rng: &mut Rng) -> u64 {
     if rng.one_in(6) { rng.range(15_000, 22_000) } else { rng.range(300, 8_000) }
 }
@@ -576,31 +587,31 @@ pub(super) fn random_fault(
                 ActionKind::MigrateFrom,
             ];
             let kind = if rng.one_in(3) { *rng.pick(&rare_kinds) } else { *rng.pick(&kinds) };
-            let mode = match kind {
+            let behavior = match kind {
                 ActionKind::Probe if rng.one_in(6) => Behavior::NotInstalled,
                 ActionKind::Start if rng.one_in(3) => Behavior::TakesEffectLate,
                 _ => *rng.pick(&[Behavior::Fails, Behavior::Hangs, Behavior::ReportsFalsely, Behavior::Slow]),
             };
-            Fault::AgentMisbehaves { host, resource, kind, mode }
+            Fault::AgentMisbehaves { host, resource, kind, behavior }
         }
         28 | 29 => {
-            let modes = [
+            let device_behaviors = [
                 Behavior::Fails,
                 Behavior::Hangs,
                 Behavior::TakesEffectLate,
                 Behavior::PartlyWorks,
                 Behavior::ReportsFalsely,
             ];
-            let mode = if rng.one_in(3) { *rng.pick(&modes) } else { *rng.pick(&modes[..4]) };
-            Fault::DeviceMisbehaves { host, mode, duration_ms: rng.range(2_000, 12_000) }
+            let behavior = if rng.one_in(3) { *rng.pick(&device_behaviors) } else { *rng.pick(&device_behaviors[..4]) };
+            Fault::DeviceMisbehaves { host, behavior, duration_ms: rng.range(2_000, 12_000) }
         }
         30 => Fault::StartedByHand { host, resource },
-        31 => Fault::PushParams { resource },
+        31 => Fault::ParameterChangePushed { resource },
         32 => match rng.range(0, 4) {
-            0 => Fault::PushRemoval { duration_ms: rng.range(100, 6_000) },
-            1 => Fault::PushRename,
-            2 => Fault::PushHigherCloneMax,
-            _ => Fault::PushClone { duration_ms: rng.range(500, 6_000) },
+            0 => Fault::ResourceRemovalPushed { duration_ms: rng.range(100, 6_000) },
+            1 => Fault::ResourceRenamePushed,
+            2 => Fault::HigherCloneMaxPushed,
+            _ => Fault::CloneConversionPushed { duration_ms: rng.range(500, 6_000) },
         },
         33 => drain_fault(spec, host, rng.range(1_000, 9_000)),
         34 => Fault::Move { resource, host },
@@ -609,7 +620,7 @@ pub(super) fn random_fault(
             1 | 2 => random_override(spec, host, resource, rng),
             _ => Fault::FenceRequested { host },
         },
-        37 => Fault::Leaves { host },
+        37 => Fault::LeaveRequested { host },
         42 => Fault::MovedByHand { host, resource },
         43 => Fault::BecomesLearner { host, duration_ms: random_duration(rng) },
         41 => Fault::TcpBlocked { host, duration_ms: random_duration(rng) },

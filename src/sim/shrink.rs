@@ -3,8 +3,8 @@
 use super::check::Invariant;
 use super::schedule::Schedule;
 
-/// The indexes of the faults that are needed to break `invariant`. Without any one of them, nothing breaks, or another
-/// invariant does. Runs the schedule at most as often as the square of its number of faults.
+/// Finds a minimal subset of the schedule's faults that still violates `invariant`, and returns their indexes. Minimal
+/// means that no single fault can be left out. For n faults, this runs the schedule at most n² times.
 pub fn shrink(schedule: &Schedule, invariant: Invariant) -> Vec<usize> {
     let mut fault_indexes: Vec<usize> = (0..schedule.faults.len()).collect();
     while let Some(smaller) = remove_one_fault(schedule, &fault_indexes, invariant) {
@@ -13,7 +13,8 @@ pub fn shrink(schedule: &Schedule, invariant: Invariant) -> Vec<usize> {
     fault_indexes
 }
 
-/// These faults without the first one that is not needed to break `invariant`. None: all are needed.
+/// Returns `fault_indexes` without the first fault that is not needed to violate `invariant`. Returns `None` if all
+/// faults are needed.
 fn remove_one_fault(schedule: &Schedule, fault_indexes: &[usize], invariant: Invariant) -> Option<Vec<usize>> {
     for position in 0..fault_indexes.len() {
         let mut candidate = fault_indexes.to_vec();

@@ -27,7 +27,7 @@ use std::path::Path;
 pub(crate) struct CheckedManifests {
     diagnostics: Vec<Diagnostic>,
     plan: Option<PlanView>,
-    /// None if the manifests have errors.
+    /// The cluster configuration that the manifests describe. `None` if the manifests have errors.
     pub spec: Option<Spec>,
     /// Why a push would be refused, apart from errors in the manifests.
     pub refusal: Option<PushRefusal>,
@@ -38,14 +38,15 @@ pub(crate) struct CheckedRevision {
     pub manifests: CheckedManifests,
     pub revision: Revision,
     pub options: PushOptions,
-    /// The target when the check began. Its rules were used for the check.
+    /// The commit that was the target when the check began. The pushed revision was checked against the rules of that
+    /// commit.
     pub checked_against: Option<Revision>,
 }
 
 /// The manifests of a revision.
 struct RevisionContent {
     tree: SourceTree,
-    /// Whether the target is missing from the ancestors of the revision.
+    /// Whether the push rewrites history, that is, the current target is not an ancestor of the pushed revision.
     is_rewind: bool,
 }
 
@@ -78,7 +79,7 @@ pub(crate) async fn check_tree(daemon: &Daemon, tree: SourceTree, options: &Push
     CheckedManifests { diagnostics: loaded.diagnostics, plan: Some(plan), spec: Some(spec), refusal }
 }
 
-/// Reads and checks the revision that a hook names.
+/// Reads the manifests of a pushed revision from git, and checks them.
 pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Result<CheckedRevision, ApiError> {
     let revision = Revision::from(request.revision.as_str());
     let options = PushOptions::parse(request.options.iter().map(String::as_str))
@@ -123,8 +124,8 @@ pub(crate) async fn check_revision(daemon: &Daemon, request: &PushRequest) -> Re
     Ok(CheckedRevision { manifests, revision, options, checked_against })
 }
 
-/// Why the rules about signatures refuse a revision. None if they accept it. If the signatures cannot be checked, this
-/// is an error, and the push fails.
+/// Checks the commit signatures of a push. Returns the refusal, or `None` if the signature rules accept the push.
+/// Returns an error if the signatures cannot be checked, so that the push fails.
 pub(crate) async fn signature_refusal(
     repo: &Repo,
     state: &State,
@@ -139,20 +140,20 @@ pub(crate) async fn signature_refusal(
     let target = target_revision(state);
     let tip = tip.clone();
     let next_spec = next_spec.clone();
-    let check = run_git(repo, move |repo| {
+    let signature_check = run_git(repo, move |repo| {
         let current_rules = match &current_spec {
             Some(spec) => signature_rules(spec),
             None => PushedRules { rules: &[], cluster: None },
         };
         repo.check_signatures(target.as_ref(), current_rules, &tip, signature_rules(&next_spec))
     });
-    match check.await {
+    match signature_check.await {
         Ok(reason) => Ok(reason.map(PushRefusal::Signature)),
         Err(error) => Err(ApiError::internal(format!("its signatures cannot be looked at: {error}"))),
     }
 }
 
-/// The rules about signatures in a spec.
+/// The spec's rules for commit signatures, and the place in the manifests where its Cluster is defined.
 pub(crate) fn signature_rules(spec: &Spec) -> PushedRules<'_> {
     PushedRules { rules: &spec.cluster.signatures, cluster: spec.origin(Kind::Cluster, &spec.cluster.name) }
 }
@@ -162,19 +163,19 @@ pub(crate) fn target_revision(state: &State) -> Option<Revision> {
     state.target.as_ref().map(|target| target.revision.clone())
 }
 
-/// Checks whether the manifests keep their promises about losses and outages (`survive`, `maxOutage`). This needs the
-/// planner, and time.
+/// Simulates failures to check the availability requirements in the manifests (`survive`, `maxOutage`). This runs the
+/// planner many times, so it uses a blocking thread.
 async fn check_promises(mut loaded: Loaded) -> Loaded {
     let task = tokio::task::spawn_blocking(move || {
         whatif::check_promises(&mut loaded, &whatif::run_sequentially);
         loaded
     });
-    // Only a bug can end this task early. The manifests are then refused.
+    // The task fails only if it panics. The default value has no spec, so the push is then refused.
     task.await.unwrap_or_default()
 }
 
-/// Refuses a push whose plan differs from the one that the pusher agreed to. `SetTarget` compares the target once more
-/// when it is applied. The other inputs of the plan may still change until then.
+/// Refuses a push if its plan is no longer the plan that the user approved with `-o plan=ID`. The log checks again that
+/// the target is unchanged when it applies `SetTarget`. It does not check the other inputs of the plan again.
 fn plan_mismatch(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let agreed_plan = options.plan?;
     let changed_input = agreed_plan.first_changed_input(&plan_id(spec, state))?;
@@ -204,7 +205,8 @@ fn directory_mismatch(spec: &Spec, options: &PushOptions) -> Option<PushRefusal>
     Some(PushRefusal::DirectoryMismatch { declared, requested })
 }
 
-/// The directory from which a push is read. Only the first push may choose it.
+/// The directory in the repository that holds the manifests of a push. Only the first push may choose it, with `-o
+/// path`.
 fn dir_to_read(state: &State, options: &PushOptions) -> Result<String, ApiError> {
     let Some(spec) = state.spec() else { return Ok(options.path.clone().unwrap_or_default()) };
     let followed_dir = manifest_dir(spec);
@@ -235,7 +237,8 @@ async fn read_revision(
         let tree = read_manifests(repo, &revision, &dir)?;
         let is_rewind = match &target {
             Some(target) if repo.has_commit(target)? => !repo.is_ancestor(target, &revision)?,
-            // Without the target's objects this node cannot check the ancestors, so it assumes a rewind.
+            // This node's repository lacks the target commit, so it cannot check the ancestry. Assume that the push
+            // rewrites history.
             Some(_) => true,
             None => false,
         };

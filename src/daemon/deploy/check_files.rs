@@ -1,6 +1,7 @@
 //! Asks the nodes to render and check the changed files of a push before it is accepted. They write nothing.
 //!
-//! This runs commands of the pushed manifests, so it comes after all other checks, and never for a plan.
+//! The check runs commands that the pushed manifests define. Therefore it comes after all other checks, and never runs
+//! for a mere preview such as `hafen plan`.
 
 use crate::shared::Daemon;
 use futures_util::future::join_all;
@@ -15,14 +16,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 pub(crate) const TRY_FILES_ROUTE: &str = "/node/files/try";
-/// A node starts to check no further file set after this time.
+/// How long a node may spend on checking file sets. After this time it finishes the current check and starts no other.
 const CHECK_TIME_BUDGET: Duration = Duration::from_secs(15);
-/// Leaves a node time to finish its last check. The pusher's git waits longer than this.
+/// How long to wait for a node's result. It is longer than [`CHECK_TIME_BUDGET`], so that the node can finish its last
+/// check. The user's `git push` waits even longer.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// Asks a node to render and check file sets without installing them.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct TryFilesRequest {
+    /// The file sets to check.
     sets: Arc<FileSets>,
+    /// The nodes on which the services will run, because templates may refer to them.
     places: Arc<ServicePlacements>,
 }
 
@@ -48,13 +53,13 @@ enum NodeCheckError {
     Json(#[from] serde_json::Error),
 }
 
-/// Checks the files on this node. None: the time ran out.
+/// Renders and checks the requested file sets on this node. Returns the problems, or `None` if the check timed out.
 pub(crate) async fn check_locally(daemon: &Daemon, request: TryFilesRequest) -> Option<Vec<FileSetProblem>> {
     daemon.runner().check_file_sets(request.sets, request.places, CHECK_TIME_BUDGET).await
 }
 
-/// Checks the files on every node that may need them, and returns warnings. A file set that fails on a standby node
-/// is only a warning.
+/// Checks the changed file sets on every eligible node. Fails if a file set is unusable on a node that will need it, or
+/// if its paths conflict. Other problems are returned as warnings.
 pub(crate) async fn check_on_all_nodes(
     daemon: &Daemon,
     spec: &Spec,
@@ -63,9 +68,9 @@ pub(crate) async fn check_on_all_nodes(
     if spec.files.is_empty() {
         return Ok(Vec::new());
     }
-    let planned = planned_placements(spec, state);
-    let sets = sets_to_check(spec, state, &planned);
-    let request = TryFilesRequest { places: sample_placements(&sets, planned.clone()), sets: Arc::new(sets) };
+    let new_placements = planned_placements(spec, state);
+    let sets = sets_to_check(spec, state, &new_placements);
+    let request = TryFilesRequest { places: sample_placements(&sets, new_placements.clone()), sets: Arc::new(sets) };
     let nodes: BTreeSet<&NodeId> = request.sets.sets.values().flat_map(|set| set.eligible_nodes.keys()).collect();
     let results = join_all(nodes.iter().map(|node| check_on_node(daemon, state, node, &request))).await;
 
@@ -80,7 +85,7 @@ pub(crate) async fn check_on_all_nodes(
         };
         for problem in problems {
             let is_needed_here = match problem.set.resource() {
-                Some(resource) => planned.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
+                Some(resource) => new_placements.get(resource).is_some_and(|placement| placement.nodes.contains(node)),
                 None => true,
             };
             let error = UnusableFiles { file_set: problem.set, node: node.clone(), reason: problem.reason };
@@ -94,15 +99,15 @@ pub(crate) async fn check_on_all_nodes(
 }
 
 /// The file sets that are new or changed, or whose resource will move.
-fn sets_to_check(spec: &Spec, state: &State, planned: &ServicePlacements) -> FileSets {
-    let current = state.resource_placements();
+fn sets_to_check(spec: &Spec, state: &State, new_placements: &ServicePlacements) -> FileSets {
+    let current_placements = state.resource_placements();
     let mut file_sets = FileSets::clone(&spec.files);
     file_sets.sets.retain(|id, file_set| {
         let is_moving = id.resource().is_some_and(|resource| {
-            planned.get(resource).map(|to| &to.nodes) != current.get(resource).map(|from| &from.nodes)
+            new_placements.get(resource).map(|to| &to.nodes) != current_placements.get(resource).map(|from| &from.nodes)
         });
-        let old_set = state.spec().and_then(|old_spec| old_spec.files.sets.get(id));
-        is_moving || old_set.is_none_or(|old_set| old_set.stamp != file_set.stamp)
+        let old_file_set = state.spec().and_then(|old_spec| old_spec.files.sets.get(id));
+        is_moving || old_file_set.is_none_or(|old_file_set| old_file_set.stamp != file_set.stamp)
     });
     file_sets
 }

@@ -1,7 +1,7 @@
 //! Reports the status of a commit to a forge: performs `Effect::SendCommitStatus` and returns the result.
 //!
-//! Invariants: the function always returns within the time-outs of `forge`. It reads the token every time, so that
-//! a new token is valid at once. No text contains the token. The cluster never waits for a report.
+//! Invariants: a report always ends within the timeouts of the crate `forge`. The token is read for every report, so a
+//! new token takes effect at once. No error message contains the token. The cluster never waits for a report.
 
 use hafen_api::transport::secrets;
 use hafen_forge::{ForgeClient, ForgeError, ForgeToken};
@@ -9,11 +9,13 @@ use hafen_model::text::redact::REDACTED;
 use hafen_model::{CommitStatus, ForgeReportTarget, StatusDelivery};
 use std::time::Duration;
 
-/// Time-out from reading the token to the last byte of the answer. A new leader waits longer than this before its first
-/// report (`reconcile::outbox`), so that no older report can arrive after it.
+/// The timeout of one status report, from reading the token to the last byte of the forge's response. A new leader
+/// waits longer than this before its first report (see `reconcile::outbox`), so a report of the previous leader cannot
+/// arrive after it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Sends a status. Returns the result, and how long the forge wants hafen to wait before the next request.
+/// Sends the status of a commit to the forge (the git hosting service). Returns the result, and the delay that the
+/// forge requests before the next request, if any.
 pub(crate) async fn report_status(
     destination: ForgeReportTarget,
     status: &CommitStatus,

@@ -31,9 +31,9 @@ pub(crate) async fn target_listing(
 /// The changes from the target to these files.
 pub(crate) async fn diff_with_target(daemon: &Daemon, files: &[SourceFile]) -> Result<DiffView, GitError> {
     let state = daemon.log().state();
-    let (from, old) = match target_listing(daemon, &state).await? {
+    let (from, old_listing) = match target_listing(daemon, &state).await? {
         Some((revision, listing)) => (Some(revision.to_string()), listing),
         None => (None, ManifestListing::default()),
     };
-    Ok(DiffView { from, ..differences(&old, &manifest::listing(files)) })
+    Ok(DiffView { from, ..differences(&old_listing, &manifest::listing(files)) })
 }

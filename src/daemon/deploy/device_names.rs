@@ -1,17 +1,20 @@
-//! Resolves the host names of fencing devices, to find one device that two nodes use under different spellings.
+//! Resolves the host names of fencing devices. This detects that two nodes are configured with the same device, for
+//! example once by host name and once by IP address.
 //!
-//! Such a device switches off the wrong node. `validate` cannot see that, because only the nodes know what a name
-//! means.
+//! Such a device would switch off the wrong node. `hafen validate` cannot detect this, because only the nodes can
+//! resolve the names.
 
 use hafen_model::{DeviceId, Spec};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// Fencing waits at most this long for the resolver. A name without an answer is compared as it is written.
+/// The timeout of a DNS lookup, during which fencing waits. A host name that is not resolved in time is compared as a
+/// string.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The devices that switch the same machine for two nodes, with the reason.
+/// Finds the fencing devices that are configured for different nodes but switch the same machine. Returns an
+/// explanation for each.
 pub(crate) async fn shared_devices(spec: Option<&Spec>) -> BTreeMap<DeviceId, String> {
     let Some(spec) = spec else { return BTreeMap::new() };
     let names = spec.device_host_names();

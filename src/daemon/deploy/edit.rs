@@ -1,7 +1,8 @@
-//! Turns a changed file into a commit, and delivers it as a person's commit would be delivered.
+//! Turns a file that was edited in the web console into a commit, and pushes that commit as a user would.
 //!
-//! That is a push to this cluster, or to `source.url` if the cluster follows one. A commit that needs a signature, or
-//! that the forge refuses, is only proposed. hafen never signs.
+//! The commit is pushed to `source.url` if the cluster follows a remote repository, and otherwise to the cluster
+//! itself. If it needs a signature, or if the forge refuses it, it is only offered as a patch or a branch. hafen never
+//! signs.
 
 use super::check::{check_revision, signature_refusal};
 use super::check_files::check_on_all_nodes;
@@ -18,9 +19,10 @@ use hafen_source::{FileEdit, SourceError};
 use hafen_state::port::ProposeError;
 use std::time::Duration;
 
-/// The largest file that is shown: as large as all manifests together may be.
+/// The size limit for a file that is opened in the editor. It equals the size limit for all manifests together.
 const MAX_FILE_BYTES: u64 = hafen_model::git::files::MAX_TOTAL_BYTES;
-/// Shorter than the time-out of a fetch, because a person is waiting for the page.
+/// The timeout of a push to the forge. It is shorter than the timeout of a fetch, because a user is waiting in the
+/// browser.
 const FORGE_PUSH_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Reads a text file of a revision.
@@ -35,9 +37,11 @@ pub(crate) async fn read_file(daemon: &Daemon, revision: Revision, path: String)
     Ok(TextView { text, ..view })
 }
 
-/// Commits and checks an edit. If the request names a plan and nothing refuses it, this also delivers the commit.
+/// Creates a commit from an edited file, and checks it. If the request has the id of an approved plan and the checks
+/// pass, this also pushes the commit.
 pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Caller) -> Result<EditOutcome, ApiError> {
-    // A node that is cut off does not learn that a session has ended, and may still reach the forge.
+    // Refuse edits while there is no leader. An isolated node would not know that the user's login session has ended,
+    // but could still push to the forge.
     if daemon.leadership().leader.is_none() {
         return Err(ProposeError::NoLeader.into());
     }
@@ -45,24 +49,24 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     let tip = state.git_tip().ok_or_else(ApiError::no_manifests)?;
     let revision = create_commit(daemon, &request, tip).await?;
     let push_request = push_request_for(&request, &revision, tip);
-    let checked = check_revision(daemon, &push_request).await?.manifests;
+    let checked_manifests = check_revision(daemon, &push_request).await?.manifests;
     let source = state.spec().and_then(|spec| spec.cluster.source.as_ref());
     let mut view = EditView {
         revision: revision.to_string(),
-        check: checked.view(),
+        check: checked_manifests.view(),
         forge: source.and_then(|source| source.url.clone()),
         ..EditView::default()
     };
 
-    let mut refusal = checked.refusal;
-    let allows_held = request.options.iter().any(|option| option == PushWaiver::AllowHeld.option_name());
-    if refusal.is_none() && state.rollout.git_tip.is_some() && !allows_held {
+    let mut refusal = checked_manifests.refusal;
+    let allows_rolled_back_commit = request.options.iter().any(|option| option == PushWaiver::AllowHeld.option_name());
+    if refusal.is_none() && state.rollout.git_tip.is_some() && !allows_rolled_back_commit {
         refusal = Some(PushRefusal::IncludesRolledBack { tip: tip.clone() });
     }
-    let Some(spec) = checked.spec else { return Ok(edit_outcome(view, refusal)) };
+    let Some(spec) = checked_manifests.spec else { return Ok(edit_outcome(view, refusal)) };
     view.needs_signature = signature_refusal(daemon.repo(), &state, &revision, &spec).await?.is_some();
     if view.needs_signature {
-        // The other checks run when the commit is pushed with its signature.
+        // Ignore the refusal for now. The commit is checked again when the user pushes it with a signature.
         refusal = None;
     }
     if request.plan.is_none() || refusal.is_some() {
@@ -70,7 +74,7 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     }
 
     if view.needs_signature {
-        propose_commit(daemon, &mut view).await?;
+        offer_commit_for_review(daemon, &mut view).await?;
     } else if let Some(source) = source
         && source.url.is_some()
     {
@@ -99,9 +103,9 @@ async fn create_commit(daemon: &Daemon, request: &EditRequest, tip: &Revision) -
     let path = &request.path;
     sessions::check_author(&request.author)?;
     if !request.new {
-        let opened = read_file(daemon, request.base.as_str().into(), path.clone()).await?;
-        let current = read_file(daemon, tip.clone(), path.clone()).await?;
-        if opened.text != current.text {
+        let opened_file = read_file(daemon, request.base.as_str().into(), path.clone()).await?;
+        let current_file = read_file(daemon, tip.clone(), path.clone()).await?;
+        if opened_file.text != current_file.text {
             return Err(ApiError::refused(format!("somebody has changed {path} since you opened it"))
                 .hint("copy your change, and open the file anew"));
         }
@@ -143,7 +147,8 @@ async fn deliver_to_cluster(
     }
 }
 
-/// Pushes the commit to the branch that the cluster follows, or proposes it if the forge refuses that.
+/// Pushes the commit to the forge's branch that the cluster follows. If the forge refuses the push, offers the commit
+/// as a patch or on a separate branch.
 async fn deliver_to_forge(
     daemon: &Daemon,
     view: &mut EditView,
@@ -158,13 +163,13 @@ async fn deliver_to_forge(
     if view.applied {
         daemon.request_fetch();
     } else {
-        propose_commit(daemon, view).await?;
+        offer_commit_for_review(daemon, view).await?;
     }
     Ok(None)
 }
 
 /// Offers the commit as a patch, and on a branch of the forge if there is one.
-async fn propose_commit(daemon: &Daemon, view: &mut EditView) -> Result<(), ApiError> {
+async fn offer_commit_for_review(daemon: &Daemon, view: &mut EditView) -> Result<(), ApiError> {
     let revision = Revision::from(view.revision.as_str());
     let branch = format!("proposed/{}", revision.short());
     if push_to_forge(daemon, view, &branch).await? {
@@ -175,7 +180,8 @@ async fn propose_commit(daemon: &Daemon, view: &mut EditView) -> Result<(), ApiE
     Ok(())
 }
 
-/// Returns whether the forge has accepted the commit on this branch. A refusal becomes a warning.
+/// Pushes the commit to a branch of the forge, and returns whether the forge accepted it. A refusal is added to the
+/// warnings of `view`.
 async fn push_to_forge(daemon: &Daemon, view: &mut EditView, branch: &str) -> Result<bool, ApiError> {
     let Some(url) = view.forge.clone() else { return Ok(false) };
     let revision = Revision::from(view.revision.as_str());

@@ -4,7 +4,7 @@ use hafen_model::text::error::error_chain;
 use hafen_source::{Repo, SourceError};
 use tokio::task::JoinError;
 
-/// Why work on the repository has failed. The message includes all causes.
+/// Why a git operation failed. The message includes the whole chain of causes.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum GitError {
     #[error("{}", error_chain(.0))]
@@ -14,7 +14,7 @@ pub(crate) enum GitError {
     Aborted(JoinError),
 }
 
-/// Runs `work` on a blocking thread.
+/// Runs a git operation on a blocking thread, so that it does not block the async runtime.
 pub(crate) async fn run_git<T: Send + 'static>(
     repo: &Repo,
     work: impl FnOnce(&Repo) -> Result<T, SourceError> + Send + 'static,

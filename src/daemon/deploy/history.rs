@@ -21,9 +21,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
-/// Time-out for all signatures of one answer. The client waits for 10 s.
+/// The total time for verifying signatures in one request. It must stay below the client's timeout of 10 s.
 const SIGNATURE_TIME_BUDGET: Duration = Duration::from_secs(5);
-/// The largest number of commits in one answer.
+/// The maximum number of commits that `hafen history` returns.
 const MAX_COMMITS: usize = 500;
 
 /// The target and the commits before it, newest first.
@@ -38,7 +38,7 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
     let accepted_times = accepted_times(daemon);
     for commit in commits {
         view.commits.push(HistoryCommit {
-            standing: standing_of(&state, &commit.revision),
+            standing: commit_standing(&state, &commit.revision),
             accepted_ms: accepted_times.get(commit.revision.short()).copied(),
             signature: daemon.signatures().get(&commit.revision),
             revision: commit.revision.to_string(),
@@ -50,7 +50,8 @@ pub(crate) async fn commit_history(daemon: &Daemon, limit: usize) -> Result<Hist
     Ok(view)
 }
 
-/// When each revision last became the target, by its abbreviation, as far as this node remembers the events.
+/// Maps abbreviated commit ids to the time at which each commit last became the target. It covers only the events that
+/// this node still stores.
 fn accepted_times(daemon: &Daemon) -> BTreeMap<String, u64> {
     let mut times = BTreeMap::new();
     for event in daemon.event_store.newest(usize::MAX) {
@@ -63,7 +64,8 @@ fn accepted_times(daemon: &Daemon) -> BTreeMap<String, u64> {
     times
 }
 
-fn standing_of(state: &State, revision: &Revision) -> Standing {
+/// Whether a commit is the target, the last good commit, or any other earlier commit.
+fn commit_standing(state: &State, revision: &Revision) -> Standing {
     if state.target.as_ref().is_some_and(|target| target.revision == *revision) {
         Standing::Target
     } else if state.last_good.as_ref().is_some_and(|target| target.revision == *revision) {
@@ -73,7 +75,8 @@ fn standing_of(state: &State, revision: &Revision) -> Standing {
     }
 }
 
-/// Checks the signature of each target whose objects are here, so that `status` can show it.
+/// Verifies the signature of each new target as soon as the commit is in the local repository, so that `hafen status`
+/// can show the result.
 pub(crate) async fn verify_target_signatures(
     daemon: Arc<Daemon>,
     mut local_revision: watch::Receiver<Option<Revision>>,
@@ -85,7 +88,8 @@ pub(crate) async fn verify_target_signatures(
     }
 }
 
-/// Checks the signatures of these revisions by the rules of the target, until the time is up.
+/// Verifies the signatures of these commits against the signature rules of the target, and caches the results. Stops
+/// after [`SIGNATURE_TIME_BUDGET`].
 async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Revision>) {
     let Some(target) = state.target.clone() else { return };
     let Some(spec) = state.spec().cloned() else { return };
@@ -102,23 +106,23 @@ async fn verify_signatures(daemon: &Daemon, state: &State, mut revisions: Vec<Re
     let verification = run_git(daemon.repo(), move |repo| {
         let deadline = Instant::now() + SIGNATURE_TIME_BUDGET;
         let policy = repo.load_policy(&target.revision, signature_rules(&spec))?;
-        let mut verified = BTreeMap::new();
+        let mut verified_signatures = BTreeMap::new();
         for revision in revisions {
-            let remaining = deadline.saturating_duration_since(Instant::now());
-            if remaining.is_zero() {
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            if time_left.is_zero() {
                 break;
             }
-            match repo.commit_signature(&revision, &policy, remaining) {
+            match repo.commit_signature(&revision, &policy, time_left) {
                 Ok(signature) => {
-                    verified.insert(revision, signature_view(signature));
+                    verified_signatures.insert(revision, signature_view(signature));
                 }
                 Err(error) => tracing::info!(revision = %revision.short(), %error, "its signature was not looked at"),
             }
         }
-        Ok((target.spec, verified))
+        Ok((target.spec, verified_signatures))
     });
     match verification.await {
-        Ok((spec, verified)) => daemon.signatures().insert_all(spec, verified),
+        Ok((spec, verified_signatures)) => daemon.signatures().insert_all(spec, verified_signatures),
         Err(why) => tracing::warn!(%why, "signatures cannot be looked at"),
     }
 }

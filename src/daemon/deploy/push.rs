@@ -1,8 +1,8 @@
 //! Makes a pushed revision the target: checks it, stores it and proposes it.
 //!
-//! The whole commit is accepted or refused. Nothing is proposed before a quorum of voters has the objects. If a
-//! proposal gets no answer, the daemon first looks for the revision in the log, and only then reports the result as
-//! unknown.
+//! The whole commit is accepted or refused. It is proposed to the log only after a quorum of voters has stored its git
+//! objects. If the outcome of the proposal is unknown, the daemon waits briefly for the commit to become the target
+//! before it reports that.
 
 use super::check::{CheckedRevision, check_revision, target_revision};
 use super::check_files::check_on_all_nodes;
@@ -18,22 +18,22 @@ use hafen_state::port::{Log, ProposeError};
 use hafen_state::{Command, clear_unsupported_fields};
 use std::time::Duration;
 
-/// How long to look for an unanswered proposal before its result is reported as unknown.
+/// How long to wait for a pushed commit to become the target if the outcome of its proposal is unknown.
 const UNANSWERED_PROPOSAL_WAIT: Duration = Duration::from_secs(5);
 
-/// What a push has achieved, and what was found on the way.
+/// The outcome of a push, with the diagnostics and warnings of its checks.
 pub(crate) struct PushReport {
     pub outcome: PushOutcome,
     pub revision: Revision,
     pub check: CheckView,
-    /// Problems with rendered files that do not refuse the push.
+    /// Problems with rendered configuration files that are not serious enough to refuse the push.
     pub warnings: Vec<String>,
 }
 
 pub(crate) enum PushOutcome {
     Accepted,
     Refused(PushRefusal),
-    /// The revision may still become the target.
+    /// It is unknown whether the log has committed the push. The revision may still become the target.
     Unknown {
         reason: String,
     },
@@ -91,12 +91,13 @@ pub(crate) async fn push_revision(
     let outcome = push_checked(daemon, checked, expected_tip, &caller.name, &mut warnings).await?;
     drop(push_guard);
     if matches!(outcome, PushOutcome::Accepted) {
-        move_main(daemon, revision.clone()).await;
+        advance_main_branch(daemon, revision.clone()).await;
     }
     Ok(PushReport { outcome, revision, check, warnings })
 }
 
-/// Takes a checked revision through the remaining steps. `expected_tip` is the pusher's idea of `main`.
+/// Stores a checked revision on a quorum of voters, and proposes it as the new target. `expected_tip` is the commit at
+/// which the pushing user saw `main`.
 async fn push_checked(
     daemon: &Daemon,
     checked: CheckedRevision,
@@ -117,7 +118,8 @@ async fn push_checked(
         return Ok(PushOutcome::Accepted);
     }
     if checked_against != parent {
-        // The rules of the new target may differ from those that were used for the check.
+        // Another push has changed the target since the check. The new target may have other rules, so the check is no
+        // longer valid.
         return Ok(PushOutcome::Refused(PushRefusal::TargetMoved { current: parent }));
     }
     if expected_tip != tip && !options.allow_rewind {
@@ -142,7 +144,7 @@ async fn push_checked(
     {
         commands.push(Command::ReleaseHold { revision: hold.revision.clone(), by: by.to_owned() });
     }
-    let digest = match upload_spec(daemon, spec).await {
+    let digest = match write_spec_to_log(daemon, spec).await {
         Ok(digest) => digest,
         Err(refusal) => return Ok(PushOutcome::Refused(refusal)),
     };
@@ -158,14 +160,15 @@ async fn protect_from_gc(daemon: &Daemon, revision: Revision) -> Result<(), ApiE
     }
 }
 
-/// Commits a spec in chunks, and returns its digest.
-async fn upload_spec(daemon: &Daemon, mut spec: Spec) -> Result<Digest, PushRefusal> {
+/// Writes a spec to the Raft log in chunks, and returns its digest.
+async fn write_spec_to_log(daemon: &Daemon, mut spec: Spec) -> Result<Digest, PushRefusal> {
     clear_unsupported_fields(&mut spec, daemon.log().state().feature_level);
     let (digest, chunks) = spec_to_chunks(&spec);
     let total = chunks.len() as u32;
-    for (number, bytes) in (0..).zip(chunks) {
-        let command = Command::SpecChunk { digest, number, total, bytes };
-        // A chunk without a `SetTarget` changes nothing, so even an unknown outcome is a plain refusal.
+    for (chunk_index, bytes) in (0..).zip(chunks) {
+        let command = Command::SpecChunk { digest, number: chunk_index, total, bytes };
+        // Chunks have no effect until a `SetTarget` follows. So the push can be reported as refused even if the outcome
+        // for this chunk is unknown.
         let applied = daemon.log().propose(vec![command]).await.map_err(PushRefusal::UploadFailed)?;
         if let Some(Err(refusal)) = applied.answers.into_iter().next() {
             return Err(PushRefusal::Command(refusal));
@@ -193,7 +196,8 @@ async fn propose_target(daemon: &Daemon, revision: &Revision, commands: Vec<Comm
     }
 }
 
-/// Waits briefly after a proposal without an answer. Returns whether the revision has become the target.
+/// Waits briefly for the revision to become the target, and returns whether it did. Used when the outcome of a proposal
+/// is unknown.
 async fn wait_until_target(daemon: &Daemon, revision: &Revision) -> bool {
     let mut states = daemon.log().watch_state();
     let becomes_target =
@@ -202,7 +206,7 @@ async fn wait_until_target(daemon: &Daemon, revision: &Revision) -> bool {
 }
 
 /// Moves `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
-async fn move_main(daemon: &Daemon, revision: Revision) {
+async fn advance_main_branch(daemon: &Daemon, revision: Revision) {
     if let Err(GitError::Source(error)) = run_git(daemon.repo(), move |repo| repo.set_main(&revision)).await {
         tracing::warn!(%error, "main could not be moved yet");
     }

@@ -13,12 +13,14 @@ use hafen_state::port::ProposeError;
 pub(crate) enum PushRefusal {
     #[error("the manifests have errors")]
     InvalidManifests,
+    /// The plan is no longer the plan that the user approved.
     #[error("it is not the plan {agreed_plan} any more: {changed_input}; look at it again: hafen plan")]
     PlanChanged { agreed_plan: Box<PlanId>, changed_input: ChangedPlanInput },
     /// The manifests are valid, but the planner's checks forbid the change.
     #[error("{}{}", .0, waiver_for(.0).map_or("", waiver_advice))]
     Target(TargetRefusal),
-    /// The next push would be read from another directory than this one.
+    /// The Cluster document declares another manifest directory than `-o path` requests. The next push would then be
+    /// read from the wrong directory.
     #[error(
         "its Cluster says that the manifests are below `{declared}`: write `source: {{ path: {requested} }}` there"
     )]
@@ -26,13 +28,15 @@ pub(crate) enum PushRefusal {
     #[error(
         "the current target is not among its ancestors: pull first, or to go back: git push --force -o allow-rewind"
     )]
+    /// The push rewrites history: the current target is not an ancestor of the pushed commit.
     Rewind,
-    /// The explanation of the rules about signatures.
+    /// The commit signatures do not satisfy the signature rules. The string says why.
     #[error("{0}")]
     Signature(String),
-    /// An edit is based on a commit that was rolled back.
+    /// An edit in the web console builds on a commit that was rolled back, so it would apply that commit again.
     #[error("this also applies {}, from which the cluster has returned; if that is meant: -o allow-held", tip.short())]
     IncludesRolledBack { tip: Revision },
+    /// Another push has changed the target in the meantime.
     #[error("{}; pull and push again", Refusal::TargetMoved { current: current.clone() })]
     TargetMoved { current: Option<Revision> },
     #[error("dry run: nothing was changed")]
@@ -53,7 +57,7 @@ pub(crate) enum PushRefusal {
 }
 
 impl PushRefusal {
-    /// The push option that waives this refusal, among those that the console offers.
+    /// The push option that overrides this refusal, if the web console offers one.
     pub fn waiver(&self) -> Option<PushWaiver> {
         match self {
             Self::Target(refusal) => waiver_for(refusal),
@@ -73,7 +77,7 @@ impl PushRefusal {
         }
     }
 
-    /// Whether the same push may succeed later, although nobody changes the manifests or gives a command.
+    /// Whether the cause is temporary, so that the same push may succeed later without any action by an operator.
     pub fn is_transient(&self) -> bool {
         match self {
             Self::TooFewCopies(_) | Self::TargetMoved { .. } => true,
@@ -123,7 +127,7 @@ fn waiver_for(refusal: &TargetRefusal) -> Option<PushWaiver> {
     }
 }
 
-/// The end of a message, which names the option.
+/// The suffix for a refusal message that tells the user which push option overrides the refusal.
 fn waiver_advice(waiver: PushWaiver) -> &'static str {
     match waiver {
         PushWaiver::AllowHeld => "; fix or revert it, or if the fault was elsewhere: git push -o allow-held",

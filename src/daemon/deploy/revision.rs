@@ -8,37 +8,39 @@ use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Revision;
 use hafen_source::{ReadLimits, Repo, SourceError};
 
-/// Reads the manifests. The limits apply to all directories together.
+/// Reads the manifests below `subdir` of a revision, with the overlay bases and templates that they use. The limits on
+/// the number and size of manifests apply to all directories together.
 pub fn read_manifests(repo: &Repo, revision: &Revision, subdir: &str) -> Result<SourceTree, SourceError> {
-    let mut tree_reader = TreeReader { repo, revision, remaining: ReadLimits::default(), tree: SourceTree::default() };
+    let mut tree_reader =
+        TreeReader { repo, revision, remaining_limits: ReadLimits::default(), tree: SourceTree::default() };
     let own_files = tree_reader.read_dir(subdir)?;
     let files = manifest::with_bases(own_files, |dir| tree_reader.read_base(dir))?;
     let read_template = repo.file_reader(revision, hafen_files::MAX_TEMPLATE_BYTES as u64)?;
     let mut tree = tree_reader.tree;
     tree.files = manifest::with_templates(files, read_template)?;
-    // A base may be a directory that was read already.
+    // An overlay's base may be a directory that was already read, so a skipped file may be listed twice.
     tree.skipped.sort();
     tree.skipped.dedup();
     Ok(tree)
 }
 
-/// Reads several directories of one revision within shared limits.
+/// Reads several directories of one revision. The limits on the number and size of files apply to all of them together.
 struct TreeReader<'a> {
     repo: &'a Repo,
     revision: &'a Revision,
-    remaining: ReadLimits,
-    /// Collects the skipped files.
+    remaining_limits: ReadLimits,
+    /// The source tree under construction. The reader fills in only its list of skipped files.
     tree: SourceTree,
 }
 
 impl TreeReader<'_> {
     fn read_dir(&mut self, dir: &str) -> Result<Vec<SourceFile>, SourceError> {
-        let (entries, skipped) = self.repo.read_manifests(self.revision, dir, self.remaining)?;
+        let (entries, skipped) = self.repo.read_manifests(self.revision, dir, self.remaining_limits)?;
         self.tree.skipped.extend(skipped);
         let mut files = Vec::new();
         for (path, bytes) in entries {
-            self.remaining.files = self.remaining.files.saturating_sub(1);
-            self.remaining.total_bytes = self.remaining.total_bytes.saturating_sub(bytes.len() as u64);
+            self.remaining_limits.files = self.remaining_limits.files.saturating_sub(1);
+            self.remaining_limits.total_bytes = self.remaining_limits.total_bytes.saturating_sub(bytes.len() as u64);
             files.push(SourceFile { path, bytes });
         }
         Ok(files)

@@ -26,33 +26,35 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
-/// The key of the source's problem among the daemon's conditions.
+/// The key under which `hafen status` shows a problem with `source.url`. See [`Daemon::set_condition`].
 pub(crate) const SOURCE_CONDITION: &str = "source";
 
 const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The shortest time between two fetches, no matter how many hints arrive, because anybody may send hints.
+/// The minimum time between two fetches. It limits the rate, because anybody can request a fetch through the webhook.
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A source that cannot be read is tried again after this time, or after its interval if that is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// Time-out for messages to other nodes. The next fetch sends them again.
+/// The timeout for sending a fetch request or a status message to another node. After the next fetch, the status
+/// message is sent again.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What this node remembers about the source. It is reset when the source changes.
+/// The state of polling the remote git repository (`source.url`). It is reset when the `source` settings change.
 #[derive(Default)]
 struct SourceFollower {
     source: Option<GitSource>,
+    /// Watches the source repository for changes, if it is a local path.
     watch: Option<LocalWatch>,
     rejected: Option<RejectedRevision>,
-    /// A revision that must wait, and that was already reported to the forge as pending.
+    /// A fetched commit that cannot become the target yet, and that was already reported to the forge as pending.
     pending_revision: Option<Revision>,
     unreadable_since: Option<jiff::Timestamp>,
 }
 
-/// A revision that is not tried again as long as the tip of the cluster stays the same.
+/// A fetched commit that was refused. It is not tried again until the cluster's `main` moves away from `tip`.
 struct RejectedRevision {
     revision: Revision,
     tip: Option<Revision>,
-    /// The line that `status` shows.
+    /// The message about the refusal that `hafen status` shows.
     condition: String,
 }
 
@@ -66,7 +68,7 @@ impl SourceFollower {
         interval.max(MIN_FETCH_INTERVAL)
     }
 
-    /// The condition to show if this revision was rejected and must not be tried again.
+    /// The status message for a commit that was refused and must not be tried again. `None` if the commit may be tried.
     fn rejection(&self, state: &State, revision: &Revision) -> Option<&str> {
         let rejected = self.rejected.as_ref()?;
         if rejected.revision != *revision || rejected.tip.as_ref() != state.git_tip() {
@@ -75,7 +77,8 @@ impl SourceFollower {
         Some(&rejected.condition)
     }
 
-    /// Decides whether a refused revision is tried again. Returns the status that the forge has yet to get, if any.
+    /// Records that a fetched commit was refused, either for good or only for now. Returns the commit status to report
+    /// to the forge, or `None` if it was already reported.
     fn record_refusal(
         &mut self,
         state: &State,
@@ -96,15 +99,15 @@ impl SourceFollower {
     }
 }
 
-/// Follows the source for as long as the daemon runs.
+/// Polls the remote git repository (`source.url`) and applies its new commits, for as long as the daemon runs.
 pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
     let (hint_sender, mut hints) = mpsc::channel(1);
-    daemon.set_fetch_hint_sender(hint_sender.clone());
+    daemon.set_fetch_request_sender(hint_sender.clone());
     let mut follower = SourceFollower::default();
     let mut states = daemon.log().watch_state();
     let mut raft_status = daemon.log().watch_view();
-    let mut last_fetch: Option<Instant> = None;
-    let mut got_hint = false;
+    let mut last_fetch_at: Option<Instant> = None;
+    let mut is_fetch_requested = false;
     loop {
         let source = followed_source(&states.borrow_and_update());
         let is_leader = raft_status.borrow_and_update().leadership.is_self;
@@ -114,7 +117,7 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
             }
             follower = SourceFollower { source: source.clone(), ..SourceFollower::default() };
         }
-        let mut pause = None;
+        let mut next_poll_delay = None;
         if let Some(source) = &source
             && let Some(url) = &source.url
         {
@@ -124,37 +127,37 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
             }
             if is_leader {
                 poll_source(&daemon, url, &source.branch, &mut follower).await;
-                last_fetch = Some(Instant::now());
-                pause = Some(follower.poll_interval(source));
+                last_fetch_at = Some(Instant::now());
+                next_poll_delay = Some(follower.poll_interval(source));
                 if follower.unreadable_since.is_some() {
                     // The watched directory may have been moved away, so create a new watch.
                     follower.watch = None;
                 }
-            } else if got_hint {
+            } else if is_fetch_requested {
                 forward_hint_to_leader(&daemon).await;
-                last_fetch = Some(Instant::now());
+                last_fetch_at = Some(Instant::now());
             }
         }
-        got_hint = false;
+        is_fetch_requested = false;
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
-            hint = hints.recv() => got_hint = hint.is_some(),
+            hint = hints.recv() => is_fetch_requested = hint.is_some(),
             changed = states.wait_for(|state| followed_source(state) != source) => if changed.is_err() { return },
             changed = raft_status.wait_for(|status| status.leadership.is_self != is_leader) => if changed.is_err() { return },
-            () = tokio::time::sleep(pause.unwrap_or(Duration::MAX)), if pause.is_some() => {}
+            () = tokio::time::sleep(next_poll_delay.unwrap_or(Duration::MAX)), if next_poll_delay.is_some() => {}
         }
-        if got_hint && let Some(fetched_at) = last_fetch {
+        if is_fetch_requested && let Some(fetched_at) = last_fetch_at {
             tokio::time::sleep_until(fetched_at + MIN_FETCH_INTERVAL).await;
         }
     }
 }
 
-/// The source of the target, if it has a URL to fetch from.
+/// The `source` settings of the target, if they have a URL to fetch from.
 fn followed_source(state: &State) -> Option<GitSource> {
     state.spec()?.cluster.source.clone().filter(|source| source.url.is_some())
 }
 
-/// Whether changes are not suspended, and a change window is open.
+/// Whether the cluster accepts commits now: no operator has suspended changes, and a change window is open.
 fn accepts_changes_now(state: &State) -> bool {
     let now = jiff::Timestamp::now();
     let is_window_open =
@@ -162,23 +165,23 @@ fn accepts_changes_now(state: &State) -> bool {
     is_window_open && state.suspension_reason().is_none()
 }
 
-/// Fetches the source, and pushes a new commit.
+/// Fetches the remote branch. If it has a new commit, tries to make that commit the target.
 async fn poll_source(daemon: &Daemon, url: &str, branch: &str, follower: &mut SourceFollower) {
     let revision = match fetch(daemon, url.to_owned(), branch.to_owned()).await {
         Ok(revision) => revision,
         Err(error) => {
             let since = follower.unreadable_since.get_or_insert_with(jiff::Timestamp::now);
             let since = since.strftime("%Y-%m-%dT%H:%M:%SZ");
-            broadcast_condition(daemon, Some(format!("the source {url} cannot be read since {since}: {error}")));
+            broadcast_source_problem(daemon, Some(format!("the source {url} cannot be read since {since}: {error}")));
             return;
         }
     };
     follower.unreadable_since = None;
     let state = daemon.log().state();
     if state.git_tip() == Some(&revision) {
-        broadcast_condition(daemon, rollback_condition(&state, &revision, url));
+        broadcast_source_problem(daemon, rollback_message(&state, &revision, url));
     } else if let Some(condition) = follower.rejection(&state, &revision) {
-        broadcast_condition(daemon, Some(condition.to_owned()));
+        broadcast_source_problem(daemon, Some(condition.to_owned()));
     } else {
         push_fetched(daemon, &state, &revision, url, follower).await;
     }
@@ -194,14 +197,14 @@ async fn fetch(daemon: &Daemon, url: String, branch: String) -> Result<Revision,
     .await
 }
 
-/// The condition to show while the newest commit of the source is one that the cluster has rolled back.
-fn rollback_condition(state: &State, revision: &Revision, url: &str) -> Option<String> {
+/// The status message to show while the tip of the remote branch is a commit that the cluster has rolled back.
+fn rollback_message(state: &State, revision: &Revision, url: &str) -> Option<String> {
     state.rollout.git_tip.as_ref()?;
     let hold = state.rollout.held.iter().find(|hold| hold.revision == *revision)?;
     Some(format!("{} of {url} was returned from: {}", revision.short(), hold.reason))
 }
 
-/// Pushes a new commit of the source, and reports a refusal in `status` and to the forge.
+/// Tries to make a fetched commit the target. A refusal is shown in `hafen status` and reported to the forge.
 async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: &str, follower: &mut SourceFollower) {
     let request = PushRequest {
         revision: revision.to_string(),
@@ -213,12 +216,12 @@ async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: 
     let report = match push_revision(daemon, request, caller).await {
         Ok(report) => report,
         Err(error) => {
-            broadcast_condition(daemon, Some(format!("{} of {url}: {error}", revision.short())));
+            broadcast_source_problem(daemon, Some(format!("{} of {url}: {error}", revision.short())));
             return;
         }
     };
     match &report.outcome {
-        PushOutcome::Accepted => broadcast_condition(daemon, None),
+        PushOutcome::Accepted => broadcast_source_problem(daemon, None),
         PushOutcome::Refused(refusal) => {
             let first_error = report.first_error_line();
             let condition = format!("{} of {url} is refused: {first_error}", revision.short());
@@ -226,14 +229,15 @@ async fn push_fetched(daemon: &Daemon, state: &State, revision: &Revision, url: 
                 let prefix = if commit_state == CommitState::Pending { "it waits" } else { "refused" };
                 record_commit_status(daemon, revision, commit_state, &format!("{prefix}: {first_error}")).await;
             }
-            broadcast_condition(daemon, Some(condition));
+            broadcast_source_problem(daemon, Some(condition));
         }
         PushOutcome::Unknown { .. } => {}
     }
 }
 
-/// Shows a condition on this node and on all others, because an operator may ask any of them.
-fn broadcast_condition(daemon: &Daemon, condition: Option<String>) {
+/// Sets or clears the status message about `source.url` on all nodes, because an operator may run `hafen status` on any
+/// of them.
+fn broadcast_source_problem(daemon: &Daemon, condition: Option<String>) {
     let body = Bytes::from(serde_json::to_vec(&condition).unwrap_or_else(|_| b"null".to_vec()));
     daemon.set_condition(SOURCE_CONDITION, condition);
     for peer in daemon.peers().addresses().into_keys() {
@@ -256,10 +260,10 @@ async fn forward_hint_to_leader(daemon: &Daemon) {
     }
 }
 
-/// Notes that a commit of the source was refused or must wait. Such a commit never becomes the target, so no other
-/// report would mention it.
+/// Queues a report to the forge that a fetched commit was refused or must wait. The regular reports cover only commits
+/// that became the target.
 ///
-/// If this node is no longer the leader, it notes nothing: the new leader fetches the source itself.
+/// Does nothing if this node is no longer the leader, because the new leader fetches the commit itself.
 async fn record_commit_status(daemon: &Daemon, revision: &Revision, commit_state: CommitState, reason: &str) {
     let state = daemon.log().state();
     let Some(leader) = &state.leader else { return };

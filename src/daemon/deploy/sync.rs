@@ -17,10 +17,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Pause between two tries to get objects.
+/// The pause between two attempts to fetch missing git objects from other nodes.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The timeout of one request. If packing takes longer, the other node finishes the pack all the same, and a later
-/// request gets it.
+/// The timeout of one request for a git packfile. If the other node needs longer to build the packfile, it finishes it
+/// anyway, and a later request receives it.
 const PACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a voter has not stored a revision, or why a peer has not delivered one.
@@ -52,11 +52,11 @@ enum UpdateError {
     PeersFailed(Vec<(NodeId, TransferError)>),
 }
 
-/// Keeps `main` at the revision that the log names, for as long as the daemon runs. Publishes each revision in
-/// `local_revision` once its objects are here.
+/// Keeps the local branch `main` at the commit that the log names, for as long as the daemon runs. Sends each commit id
+/// to `local_revision` once the local repository has its objects.
 pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Sender<Option<Revision>>) {
     let mut states = daemon.log().watch_state();
-    let mut prefetched = None;
+    let mut last_published_revision = None;
     loop {
         let state = states.borrow_and_update().clone();
         let target = state.git_tip().cloned();
@@ -70,10 +70,10 @@ pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Se
             }
             continue;
         }
-        if prefetched != target {
-            daemon.prefetch_metadata().await;
+        if last_published_revision != target {
+            daemon.prefetch_fence_agent_metadata().await;
             local_revision.send_replace(target.clone());
-            prefetched = target;
+            last_published_revision = target;
         }
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
@@ -84,12 +84,12 @@ pub(crate) async fn follow_target(daemon: Arc<Daemon>, local_revision: watch::Se
 
 /// Sets `main` to this revision. Gets missing objects from any peer that has them.
 async fn update_main(daemon: &Daemon, revision: &Revision) -> Result<(), UpdateError> {
-    let main = run_git(daemon.repo(), |repo| repo.main_tip()).await?;
-    if main.as_ref() == Some(revision) {
+    let main_tip_revision = run_git(daemon.repo(), |repo| repo.main_tip()).await?;
+    if main_tip_revision.as_ref() == Some(revision) {
         return Ok(());
     }
     if !try_protect_objects(daemon, revision.clone()).await? {
-        fetch_from_any_peer(daemon, revision, main.as_ref()).await?;
+        fetch_from_any_peer(daemon, revision, main_tip_revision.as_ref()).await?;
     }
     let revision = revision.clone();
     run_git(daemon.repo(), move |repo| {
@@ -102,17 +102,18 @@ async fn update_main(daemon: &Daemon, revision: &Revision) -> Result<(), UpdateE
     Ok(())
 }
 
-/// Protects the objects of a revision from garbage collection. Returns false if they are not all here.
+/// Protects the git objects of a commit from garbage collection. Returns false if some of them are missing from the
+/// local repository.
 async fn try_protect_objects(daemon: &Daemon, revision: Revision) -> Result<bool, GitError> {
     run_git(daemon.repo(), move |repo| Ok(repo.has_commit(&revision)? && repo.protect_from_gc(&revision).is_ok())).await
 }
 
 /// Asks one peer after another for the objects of a revision. `base` is a revision that this node already has.
 async fn fetch_from_any_peer(daemon: &Daemon, revision: &Revision, base: Option<&Revision>) -> Result<(), UpdateError> {
-    let have = base.map(ToString::to_string).unwrap_or_default();
+    let base_revision = base.map(ToString::to_string).unwrap_or_default();
     let mut failures = Vec::new();
     for peer in daemon.peers().addresses().into_keys() {
-        match fetch_from_peer(daemon, &peer, revision, &have).await {
+        match fetch_from_peer(daemon, &peer, revision, &base_revision).await {
             Ok(()) => return Ok(()),
             Err(error) => failures.push((peer, error)),
         }
@@ -120,13 +121,18 @@ async fn fetch_from_any_peer(daemon: &Daemon, revision: &Revision, base: Option<
     Err(UpdateError::PeersFailed(failures))
 }
 
-/// Gets the objects of a revision from this peer, in as many parts as it takes. After an error the parts stay here, and
-/// the next call asks for the rest.
-async fn fetch_from_peer(daemon: &Daemon, peer: &NodeId, revision: &Revision, have: &str) -> Result<(), TransferError> {
+/// Downloads the git objects of a commit from one peer, as a packfile in several parts. After an error, the received
+/// parts stay on disk, and the next call resumes the download.
+async fn fetch_from_peer(
+    daemon: &Daemon,
+    peer: &NodeId,
+    revision: &Revision,
+    base_revision: &str,
+) -> Result<(), TransferError> {
     while !daemon.shutdown_token().is_cancelled() {
         let PackProgress { pack, bytes } = run_git(daemon.repo(), |repo| Ok(repo.pack_progress())).await?;
         // Nodes of release 0.1 ignore `pack` and `from`, and send the whole pack.
-        let path = format!("/node/git/pack?revision={revision}&have={have}&pack={pack}&from={bytes}");
+        let path = format!("/node/git/pack?revision={revision}&have={base_revision}&pack={pack}&from={bytes}");
         let part = daemon.peers().get(peer, &path, PACK_TIMEOUT).await?;
         let revision = revision.clone();
         let is_complete = run_git(daemon.repo(), move |repo| repo.receive_part(&part, &revision)).await?;
@@ -151,13 +157,14 @@ pub(crate) async fn store_on_quorum(
         return Ok(());
     }
     let pack = build_pack(daemon, revision.clone(), base.cloned()).await?;
-    let mut sends = FuturesUnordered::new();
+    let mut pending_uploads = FuturesUnordered::new();
     for voter in voters.into_iter().filter(|voter| voter != this_node) {
         let pack = pack.clone();
-        sends.push(async move { send_pack(daemon, &voter, pack, revision).await.map_err(|error| (voter, error)) });
+        pending_uploads
+            .push(async move { send_pack(daemon, &voter, pack, revision).await.map_err(|error| (voter, error)) });
     }
     let mut failures = Vec::new();
-    while let Some(result) = sends.next().await {
+    while let Some(result) = pending_uploads.next().await {
         match result {
             Ok(()) => stored += 1,
             Err(failure) => failures.push(failure),
@@ -173,7 +180,7 @@ async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revi
     let path = format!("/node/git/pack?revision={revision}");
     match daemon.peers().post(voter, &path, pack, PACK_TIMEOUT, RequestRetry::Idempotent).await {
         Ok(_) => Ok(()),
-        // The voter lacks the objects on which this pack is based, so send all of them.
+        // The voter lacks the base commit of this incremental packfile, so send a complete packfile.
         Err(NetError::Status { .. }) => {
             let full_pack = build_pack(daemon, revision.clone(), None).await?;
             daemon.peers().post(voter, &path, full_pack, PACK_TIMEOUT, RequestRetry::Idempotent).await?;
@@ -183,7 +190,7 @@ async fn send_pack(daemon: &Daemon, voter: &NodeId, pack: Bytes, revision: &Revi
     }
 }
 
-/// Packs the objects of a revision, without those of `base`.
+/// Builds a git packfile with the objects of `revision`, except those that are reachable from `base`.
 async fn build_pack(daemon: &Daemon, revision: Revision, base: Option<Revision>) -> Result<Bytes, GitError> {
     run_git(daemon.repo(), move |repo| repo.pack(&revision, base.as_slice())).await.map(Bytes::from)
 }

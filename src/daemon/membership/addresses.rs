@@ -1,11 +1,12 @@
-//! Changes of addresses: those on which this node listens, and those at which it expects the others.
+//! Handles changes of IP addresses: those on which this node listens, and those at which it contacts the other nodes.
 //!
 //! Git names the addresses of each node. When they change, the node learns it from the committed target. It listens on
 //! the new addresses as soon as its machine has them; until then `status` says what it waits for. The others try the
 //! old and the new addresses meanwhile (`members::peer_addresses`).
 //!
-//! If all machines get new addresses before git names them, no node reaches another, and nothing can be committed. Then
-//! `hafen renumber` tells each node, offline, where all nodes are. This counts until git says the same.
+//! If all machines get new addresses before git has them, no node reaches another, and nothing can be committed. The
+//! operator then runs `hafen renumber` on each stopped node to give it the new addresses. These override the addresses
+//! in git until git has the same ones.
 
 use super::setup::LocalNodeConfig;
 use crate::DaemonError;
@@ -26,9 +27,10 @@ pub type RenumberedAddresses = BTreeMap<NodeId, Vec<IpAddr>>;
 
 /// How many connections may wait to be accepted.
 const LISTEN_BACKLOG: u32 = 1024;
-/// The key of the condition that this node waits for an address, or for git.
+/// The key under which `hafen status` shows an address problem: the machine lacks a configured address, or git has
+/// outdated addresses.
 const ADDRESS_CONDITION: &str = "addresses";
-/// Pause before this node looks again for an address that its machine does not have.
+/// The pause between two attempts to listen on a configured address that the machine does not have yet.
 const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Clone)]
@@ -37,7 +39,8 @@ pub struct RenumberOptions {
     pub addresses: RenumberedAddresses,
 }
 
-/// Tells this node where all nodes are. The daemon must not run. Can be repeated.
+/// Stores new IP addresses of nodes in this node's configuration. The daemon must not be running. The call is
+/// idempotent.
 pub(crate) fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, DaemonError> {
     let dir = &options.data_dir;
     let mut config = LocalNodeConfig::load(dir)?;
@@ -58,7 +61,8 @@ pub(crate) fn renumber(options: &RenumberOptions) -> Result<LocalNodeConfig, Dae
     Ok(config)
 }
 
-/// Takes the addresses that git had named when the last daemon ended, if the machine has them by now.
+/// Switches the configuration to its pending addresses, if the machine has all of them now. Pending addresses are new
+/// addresses from git that the previous daemon could not listen on.
 pub(crate) fn adopt_pending_addresses(dir: &Path, mut config: LocalNodeConfig) -> Result<LocalNodeConfig, DaemonError> {
     if !config.pending_addresses.is_empty() && config.pending_addresses.iter().all(|address| is_local_address(*address))
     {
@@ -77,20 +81,20 @@ fn is_local_address(address: IpAddr) -> bool {
 /// the daemon starts with the others. If a port is taken, the start fails.
 pub(crate) fn listen(config: &LocalNodeConfig) -> Result<Vec<TcpListener>, DaemonError> {
     let mut listeners = Vec::new();
-    let mut missing = Vec::new();
+    let mut missing_addresses = Vec::new();
     for address in &config.addresses {
         let address = SocketAddr::new(*address, config.port);
         match bind_listener(address) {
             Ok(listener) => listeners.push(listener),
             Err(error) if error.kind() == std::io::ErrorKind::AddrNotAvailable => {
                 tracing::warn!(%address, "this machine does not have the address (yet)");
-                missing.push(format!("{address}: {error}"));
+                missing_addresses.push(format!("{address}: {error}"));
             }
             Err(source) => return Err(DaemonError::Listen { address, source }),
         }
     }
     if listeners.is_empty() {
-        return Err(DaemonError::NoAddress { node: config.name.clone(), reasons: missing.join("; ") });
+        return Err(DaemonError::NoAddress { node: config.name.clone(), reasons: missing_addresses.join("; ") });
     }
     Ok(listeners)
 }
@@ -102,8 +106,8 @@ fn bind_listener(address: SocketAddr) -> std::io::Result<TcpListener> {
     socket.listen(LISTEN_BACKLOG)
 }
 
-/// Listens on the addresses that git names. This node already listens on `bound_addresses`, and `serve` gets each
-/// further listener.
+/// Opens a listener on each new address that git assigns to this node, and passes it to `serve`. `bound_addresses` are
+/// the addresses that already have a listener. Runs until the daemon ends.
 pub(crate) async fn follow_addresses(
     daemon: Arc<Daemon>,
     dir: PathBuf,
@@ -115,7 +119,7 @@ pub(crate) async fn follow_addresses(
     loop {
         let state = states.borrow_and_update().clone();
         let desired = desired_addresses(&config, &state);
-        let mut missing = Vec::new();
+        let mut missing_addresses = Vec::new();
         for address in &desired {
             if bound_addresses.contains(address) {
                 continue;
@@ -125,10 +129,10 @@ pub(crate) async fn follow_addresses(
                     serve(listener);
                     bound_addresses.insert(*address);
                 }
-                Err(error) => missing.push(format!("{address} ({error})")),
+                Err(error) => missing_addresses.push(format!("{address} ({error})")),
             }
         }
-        if let Some(next_config) = updated_config(&config, &state, desired, missing.is_empty()) {
+        if let Some(next_config) = updated_config(&config, &state, desired, missing_addresses.is_empty()) {
             if next_config.addresses != config.addresses {
                 switch_addresses(&daemon, &next_config);
             }
@@ -137,11 +141,11 @@ pub(crate) async fn follow_addresses(
                 Err(error) => tracing::warn!(%error, "failed to store the addresses of this node"),
             }
         }
-        daemon.set_condition(ADDRESS_CONDITION, address_condition(&config, &state, &missing));
+        daemon.set_condition(ADDRESS_CONDITION, address_condition(&config, &state, &missing_addresses));
         tokio::select! {
             () = daemon.shutdown_token().cancelled() => return,
             changed = states.changed() => if changed.is_err() { return },
-            () = tokio::time::sleep(RETRY_PAUSE), if !missing.is_empty() => {}
+            () = tokio::time::sleep(RETRY_PAUSE), if !missing_addresses.is_empty() => {}
         }
     }
 }
@@ -149,23 +153,23 @@ pub(crate) async fn follow_addresses(
 /// Sends heartbeats and requests from the new addresses.
 fn switch_addresses(daemon: &Daemon, config: &LocalNodeConfig) {
     tracing::info!(addresses = ?config.addresses, "this node has other addresses now");
-    let links_set = daemon.parts.heartbeats.set_links(&config.addresses, config.port);
-    if let Err(error) = links_set.and_then(|()| daemon.peers().set_local_addresses(config.addresses.clone())) {
+    let heartbeat_result = daemon.parts.heartbeats.set_links(&config.addresses, config.port);
+    if let Err(error) = heartbeat_result.and_then(|()| daemon.peers().set_local_addresses(config.addresses.clone())) {
         tracing::error!(%error, "the new addresses are used only after a restart of this daemon");
     }
 }
 
-/// The addresses in git, or else those with which the node joined.
+/// The addresses of a node according to the cluster: those in git, or else those that the node had when it joined.
 fn agreed_addresses<'a>(state: &'a State, name: &NodeId) -> Option<&'a Vec<IpAddr>> {
-    let document = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
-    document.filter(|addresses| !addresses.is_empty()).or_else(|| Some(&state.admitted.get(name)?.addresses))
+    let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
+    addresses_in_git.filter(|addresses| !addresses.is_empty()).or_else(|| Some(&state.admitted.get(name)?.addresses))
 }
 
 /// The addresses on which this node should listen.
 fn desired_addresses(config: &LocalNodeConfig, state: &State) -> Vec<IpAddr> {
-    let document = state.spec().and_then(|spec| spec.nodes.get(&config.name)).map(|node| &node.addresses);
-    let document = document.filter(|addresses| !addresses.is_empty());
-    config.renumbered.get(&config.name).or(document).unwrap_or(&config.addresses).clone()
+    let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(&config.name)).map(|node| &node.addresses);
+    let addresses_in_git = addresses_in_git.filter(|addresses| !addresses.is_empty());
+    config.renumbered.get(&config.name).or(addresses_in_git).unwrap_or(&config.addresses).clone()
 }
 
 /// The nodes whose addresses from `hafen renumber` are not in git yet.
@@ -179,37 +183,38 @@ fn renumbered_not_in_git<'a>(config: &'a LocalNodeConfig, state: &State) -> Vec<
     names
 }
 
-/// The configuration that this node must store now. None if it is unchanged.
+/// The node's configuration with updated addresses. `None` if nothing has changed.
 fn updated_config(
     config: &LocalNodeConfig,
     state: &State,
     desired: Vec<IpAddr>,
     has_all_addresses: bool,
 ) -> Option<LocalNodeConfig> {
-    let mut updated = config.clone();
+    let mut new_config = config.clone();
     if has_all_addresses || desired == config.addresses {
-        updated.addresses = desired;
-        updated.pending_addresses.clear();
+        new_config.addresses = desired;
+        new_config.pending_addresses.clear();
     } else {
-        updated.pending_addresses = desired;
+        new_config.pending_addresses = desired;
     }
-    // A state without any admitted node has not been received yet, so it proves nothing about git.
+    // If the state lists no admitted node, this node has not received the cluster's state yet, and does not know the
+    // addresses in git.
     if !state.admitted.is_empty() && renumbered_not_in_git(config, state).is_empty() {
-        updated.renumbered.clear();
+        new_config.renumbered.clear();
     }
-    if updated == *config { None } else { Some(updated) }
+    if new_config == *config { None } else { Some(new_config) }
 }
 
-/// The line for `status` while the machine lacks an address, or git has outdated ones.
-fn address_condition(config: &LocalNodeConfig, state: &State, missing: &[String]) -> Option<String> {
+/// The message for `hafen status` if the machine lacks a configured address, or if git has outdated addresses.
+fn address_condition(config: &LocalNodeConfig, state: &State, missing_addresses: &[String]) -> Option<String> {
     let this_node = &config.name;
-    if !missing.is_empty() {
-        let current: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
+    if !missing_addresses.is_empty() {
+        let current_addresses: Vec<String> = config.addresses.iter().map(ToString::to_string).collect();
         return Some(format!(
             "{this_node} waits for its address {}: give it to the machine, or correct `addresses` of Node {this_node} in git; until \
              then it uses {}",
-            missing.join(" and "),
-            current.join(", ")
+            missing_addresses.join(" and "),
+            current_addresses.join(", ")
         ));
     }
     let outdated_nodes = renumbered_not_in_git(config, state);

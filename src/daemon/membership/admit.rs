@@ -1,11 +1,11 @@
 //! Admits a machine that joins with a token, also under the name of a machine that is gone.
 //!
-//! A name may be taken already: by a machine that is dead, or by a join that did not end. The new machine has an empty
-//! disk, so the log must first remove the member of that name: a voter must not forget what it acknowledged. Order:
-//! `Vacate`, then the leader removes the member, then `Admit`. An interrupted request can be repeated.
+//! The name may already belong to a dead machine, or to a machine whose join was interrupted. The new machine has an
+//! empty disk, and a Raft voter must never forget what it acknowledged. So the old member is removed from the log
+//! first. The order is: `Vacate`, the leader removes the member, `Admit`. An interrupted request can be repeated.
 //!
-//! Invariants: a machine gets the name of an earlier one only if that one has left, is proven off or never came. The
-//! new machine gets a higher number, so that the cluster refuses the old one if it comes back.
+//! Invariants: a machine gets the name of an earlier machine only if the earlier one has left, is proven off or never
+//! came online. The new machine gets a higher machine number, so the cluster refuses the old one if it returns.
 
 use crate::shared::Daemon;
 use hafen_api::operate::fencing;
@@ -17,14 +17,16 @@ use hafen_state::port::Log;
 use hafen_state::{Command, Membership, SECTIONS_LEVEL, State};
 use std::time::Duration;
 
-/// How long the leader may take to remove the old member. The joining machine waits longer for its answer.
+/// How long to wait until the leader has removed the previous member with the same name. The joining machine's own
+/// timeout is longer.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What an admitted machine learns about itself.
+/// The result of admitting a new machine to the cluster.
 pub(crate) struct MachineAdmission {
-    /// The number of the machine. 0: some members cannot read numbers yet.
+    /// Distinguishes this machine from earlier machines with the same node name. It is the index of the log entry that
+    /// admitted the machine, or 0 if some members are too old to support machine numbers.
     pub machine_number: u64,
-    /// What happened to an earlier machine or join of this name.
+    /// A note for the user if the node name was in use before: it says what happened to the previous machine.
     pub predecessor_note: Option<String>,
 }
 
@@ -32,19 +34,19 @@ pub(crate) struct MachineAdmission {
 pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<MachineAdmission, ApiError> {
     let JoinRequest { token, name, addresses, port, .. } = request;
     let state = daemon.log().state();
-    let supports_numbers = state.feature_level >= SECTIONS_LEVEL;
+    let supports_machine_numbers = state.feature_level >= SECTIONS_LEVEL;
     let mut predecessor_note = None;
-    if supports_numbers && state.admitted.contains_key(name) {
+    if supports_machine_numbers && state.admitted.contains_key(name) {
         if !state.is_vacant(name) {
             return Err(name_taken_error(&state, name, &daemon.node_config().name));
         }
         predecessor_note = Some(describe_predecessor(&state, name));
         daemon.commit(vec![Command::Vacate { node: name.clone() }]).await?;
     }
-    if supports_numbers {
+    if supports_machine_numbers {
         let mut raft_status = daemon.log().watch_view();
-        let removed = raft_status.wait_for(|status| !status.members.contains_key(name));
-        if !matches!(tokio::time::timeout(REMOVAL_TIMEOUT, removed).await, Ok(Ok(_))) {
+        let member_removal = raft_status.wait_for(|status| !status.members.contains_key(name));
+        if !matches!(tokio::time::timeout(REMOVAL_TIMEOUT, member_removal).await, Ok(Ok(_))) {
             let message = format!("the earlier {name} could not be removed from the voters in time");
             return Err(ApiError::new(ErrorCode::TimedOut, message).hint(
                 "`hafen status` on a node of the cluster shows whether it has a quorum; then repeat this command",
@@ -53,10 +55,13 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
     }
     let command = Command::Admit { token: token.0, node: name.clone(), addresses: addresses.clone(), port: *port };
     let applied = daemon.commit(vec![command]).await?;
-    Ok(MachineAdmission { machine_number: if supports_numbers { applied.index.0 } else { 0 }, predecessor_note })
+    Ok(MachineAdmission {
+        machine_number: if supports_machine_numbers { applied.index.0 } else { 0 },
+        predecessor_note,
+    })
 }
 
-/// Why the name is free although it was taken, for the person who joins the new machine.
+/// A note for the user who joins a machine under a name that was in use. It says why the name is free again.
 fn describe_predecessor(state: &State, name: &NodeId) -> String {
     match state.nodes.get(name).map(|node| node.membership) {
         None => format!("an earlier join as {name} did not end: this one begins anew"),
@@ -65,7 +70,8 @@ fn describe_predecessor(state: &State, name: &NodeId) -> String {
     }
 }
 
-/// The refusal for a name whose machine may be alive. The hints name commands to run on `this_node`.
+/// The error for a join under the name of a machine that may still be running. Its hints list commands to run on
+/// `this_node`.
 fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiError {
     let membership = state.nodes.get(name).map(|node| node.membership);
     let membership_suffix = membership.map_or_else(String::new, |membership| format!(" ({membership:?})"));
@@ -86,14 +92,14 @@ fn name_taken_error(state: &State, name: &NodeId, this_node: &NodeId) -> ApiErro
     if can_fence {
         error = error.hint(format!("on {this_node}, `hafen fence {name}` switches it off and proves it"));
     }
-    let confirm = format!("`hafen fence confirm {name} --reason 'switched it off by hand'`");
+    let confirm_command = format!("`hafen fence confirm {name} --reason 'switched it off by hand'`");
     let manual_hint = match membership {
         Some(Membership::Online | Membership::Joining) => {
             format!(
-                "without a device: switch it off by hand, wait until `hafen status` on {this_node} shows it as Suspect, then {confirm} there"
+                "without a device: switch it off by hand, wait until `hafen status` on {this_node} shows it as Suspect, then {confirm_command} there"
             )
         }
-        _ => format!("without a device: switch it off by hand, then on {this_node} {confirm}"),
+        _ => format!("without a device: switch it off by hand, then on {this_node} {confirm_command}"),
     };
     error.hint(manual_hint).hint("then repeat this command: the token still works; or choose another name")
 }

@@ -17,13 +17,15 @@ use std::net::IpAddr;
 
 use std::time::Duration;
 
-/// Pause after a failed change, and between two changes.
+/// The pause between two attempts to change the members of the Raft log.
 const CHANGE_PAUSE: Duration = Duration::from_millis(500);
-/// How many further lists of addresses a peer may have. Heartbeats go to all of them.
+/// The maximum number of alternative address lists per peer. The limit exists because heartbeats are sent to all of
+/// them.
 const MAX_ADDRESS_LISTS: usize = 6;
 
-/// The addresses of all other members: those from `hafen renumber`, then those in the Node document, then those with
-/// which the node joined. While these differ, the node may listen on any of them.
+/// The addresses of all other members. For each member, the order is: addresses from `hafen renumber`, from its Node
+/// document, and from the time it joined. All are included, because during an address change the member may listen on
+/// any of them.
 pub(crate) fn peer_addresses(
     state: &State,
     this_node: &NodeId,
@@ -31,9 +33,9 @@ pub(crate) fn peer_addresses(
 ) -> BTreeMap<NodeId, PeerAddr> {
     let mut peers = BTreeMap::new();
     for (name, admitted) in state.admitted.iter().filter(|(name, _)| *name != this_node) {
-        let in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
+        let addresses_in_git = state.spec().and_then(|spec| spec.nodes.get(name)).map(|node| &node.addresses);
         let mut address_lists: Vec<Vec<IpAddr>> = Vec::new();
-        for addresses in [renumbered.get(name), in_git, Some(&admitted.addresses)].into_iter().flatten() {
+        for addresses in [renumbered.get(name), addresses_in_git, Some(&admitted.addresses)].into_iter().flatten() {
             if !addresses.is_empty() && !address_lists.contains(addresses) {
                 address_lists.push(addresses.clone());
             }
@@ -44,8 +46,8 @@ pub(crate) fn peer_addresses(
     peers
 }
 
-/// Adds the addresses at which the peers were expected so far. Git may name addresses that a machine does not have, and
-/// until it has them, its node stays where it was. That need not be where it joined.
+/// Adds each peer's previous addresses to its alternative addresses. Git may assign addresses that the peer's machine
+/// does not have yet. Until it has them, the peer keeps listening on its previous addresses.
 fn with_previous_addresses(
     mut peers: BTreeMap<NodeId, PeerAddr>,
     previous: &BTreeMap<NodeId, PeerAddr>,
@@ -65,13 +67,13 @@ fn with_previous_addresses(
     peers
 }
 
-/// Whether a node may use its token again. This is allowed if the answer to its join request may have been lost. Once
-/// the node is in the cluster, it has its certificate, so a new request in its name comes from another machine.
+/// Whether a node may use its one-time join token a second time. This is allowed until the node has joined, because the
+/// response to its first request may have been lost. After that, a request in its name must come from another machine.
 pub(crate) fn may_reuse_token(state: &State, token: &StoredToken, node: &NodeId) -> bool {
     let has_joined = state.nodes.get(node).is_some_and(|member| match member.membership {
         Membership::Joining | Membership::Online => true,
-        // This may be an earlier installation of the machine: a node that `hafen recover` left behind joins again under
-        // its old name.
+        // The record may belong to an earlier installation of the same machine. For example, a node that `hafen
+        // recover` has excluded joins again under its old name.
         Membership::Suspect | Membership::Fenced | Membership::Left => false,
     });
     token.used_by.as_ref() == Some(node) && !has_joined
@@ -82,12 +84,13 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
     let DaemonParts { log, node_config, peers, heartbeats, shutdown, .. } = &daemon.parts;
     let mut states = log.watch_state();
     let mut raft_status = log.watch_view();
-    // None, so that even an empty set of peers is applied. After `hafen recover` this node may be alone. It must then
-    // stop its heartbeats to the old members, so that they notice that they were left behind.
+    // Start with `None` instead of an empty map, so that an empty list of peers is applied too. After `hafen recover`
+    // this node may have no peers. It must then stop sending heartbeats to the old members, so that they notice their
+    // exclusion.
     let mut applied_peers = None;
     loop {
         let state = states.borrow_and_update().clone();
-        let status = raft_status.borrow_and_update().clone();
+        let log_view = raft_status.borrow_and_update().clone();
         let desired_peers = with_previous_addresses(
             peer_addresses(&state, &node_config.name, &node_config.renumbered),
             &peers.addresses(),
@@ -102,8 +105,8 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
             }
         }
         let mut should_repeat = false;
-        if status.leadership.is_self {
-            should_repeat = match apply_next_change(log, &state, &status.members, &status.leadership.voters).await {
+        if log_view.leadership.is_self {
+            should_repeat = match apply_next_change(log, &state, &log_view.members, &log_view.leadership.voters).await {
                 Ok(changed) => changed,
                 Err(error) => {
                     tracing::info!(%error, "the log's members could not be changed yet");
@@ -120,7 +123,8 @@ pub(crate) async fn reconcile_members(daemon: &Daemon) {
     }
 }
 
-/// Makes at most one change. Returns true if it made one or if more are wanted.
+/// Makes the next necessary change to the members of the Raft log: adds a learner, changes the voters, or removes a
+/// member. Returns whether it made a change.
 async fn apply_next_change(
     log: &RaftLog<PeerTransport>,
     state: &State,
@@ -142,7 +146,8 @@ async fn apply_next_change(
         log.set_voters(next_voters).await?;
         return Ok(true);
     }
-    // A state without any admitted node is not known yet, and must not remove anybody.
+    // If the state lists no admitted node, this node has not received the cluster's state yet. Remove no member in that
+    // case.
     if !state.admitted.is_empty()
         && let Some(name) = members.keys().find(|name| !state.admitted.contains_key(*name))
     {
@@ -153,7 +158,7 @@ async fn apply_next_change(
     Ok(false)
 }
 
-/// The voters after adding or removing one. None: nothing can be changed now.
+/// The next set of voters, with one voter added or removed. `None` if no change is needed or possible now.
 fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<NodeId>> {
     let desired = desired_voters(state);
     if desired.is_empty() {
@@ -166,7 +171,7 @@ fn next_voters(state: &State, mut voters: BTreeSet<NodeId>) -> Option<BTreeSet<N
         voters.insert(name);
         return Some(voters);
     }
-    // Remove a voter only when all new voters are there.
+    // Remove a voter only after all desired voters have been added.
     if !desired.is_subset(&voters) {
         return None;
     }

@@ -1,5 +1,6 @@
-//! Lets a node go on alone after the cluster has lost its quorum. `hafen recover` works offline and records the
-//! operator's statement about which nodes are off. At the next start the daemon commits this statement to the log.
+//! Lets a node continue alone after the cluster has lost its quorum. `hafen recover` runs while the daemon is stopped.
+//! It stores the operator's statement of which nodes are off, and starts a new generation of the log. At its next
+//! start, the daemon commits the statement.
 //!
 //! Order: first the log and its snapshot are checked, and left unchanged if the daemon could not start with them. Then
 //! the statement is written to disk. Then the log is changed in one transaction. When this node leads, the statement is
@@ -24,36 +25,44 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// The file with the statement in the data directory. It stays there until the statement is committed.
+/// The file in the data directory that holds the arguments of `hafen recover`. It is removed once they are committed to
+/// the log.
 const STATEMENT_FILE: &str = "recover.json";
-/// Pause between two checks whether this node leads, and between two proposals.
+/// The pause between two attempts to commit the operator's `hafen recover` statement.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// How long to listen for the nodes that were stated to be off. A living machine sends many heartbeats in this time.
+/// How long no heartbeat may arrive from a node that the operator has declared off. A running machine sends many
+/// heartbeats in this time.
 const REQUIRED_SILENCE: Duration = Duration::from_secs(2);
-/// The key of the condition that this node was left behind, or that a statement is not true.
+/// The key under which `hafen status` shows a problem with `hafen recover`: this node was excluded, or a node that was
+/// declared off still runs.
 pub(crate) const RECOVERY_CONDITION: &str = "recover";
 
-/// The operator's statement.
+/// The arguments of `hafen recover`, with which an operator declares that the other nodes are off.
 #[derive(Debug, Clone)]
 pub struct RecoverOptions {
     pub data_dir: PathBuf,
     /// The nodes that are off.
     pub off_nodes: Vec<String>,
+    /// The name of the operator.
     pub by: String,
     pub reason: String,
 }
 
-/// The content of [`STATEMENT_FILE`].
+/// The operator's declaration in `hafen recover` that other nodes are off. It is stored in [`STATEMENT_FILE`].
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub(crate) struct RecoveryStatement {
+    /// The generation of the log that this recovery starts. Each recovery increments the generation.
     pub generation: u64,
+    /// The nodes that the operator has declared off.
     off: Vec<NodeId>,
+    /// The name of the operator.
     by: String,
     reason: String,
 }
 
-/// Stores the statement, and makes this node the only voter of a new generation. Returns that generation.
+/// Stores the operator's statement, and makes this node the only voter of the log. Returns the log's new generation, a
+/// counter of recoveries.
 pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     let dir = &options.data_dir;
     let identity = NodeIdentity::load(dir)?;
@@ -72,7 +81,8 @@ pub(crate) fn recover(options: &RecoverOptions) -> Result<u64, DaemonError> {
     Ok(recovery.commit()?.generation)
 }
 
-/// The statement that is still to be committed for this generation of the log.
+/// Reads the statement of a `hafen recover` that is not committed yet. A statement for another generation of the log is
+/// ignored.
 pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryStatement> {
     let path = dir.join(STATEMENT_FILE);
     let text = std::fs::read(&path).ok()?;
@@ -87,7 +97,7 @@ pub(crate) fn pending_statement(dir: &Path, generation: u64) -> Option<RecoveryS
     None
 }
 
-/// Proposes the statement until it is committed, and then removes its file.
+/// Proposes the operator's `hafen recover` statement until the log has committed it, and then removes its file.
 pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: RecoveryStatement) {
     let log = daemon.log();
     tokio::time::sleep(REQUIRED_SILENCE).await;
@@ -97,7 +107,8 @@ pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: Rec
             continue;
         }
         let state = log.state();
-        // The claims of an earlier boot of this node must end first: others may have taken its services over.
+        // Wait until the claims from this node's previous boot have ended, because other nodes may have taken over
+        // those services.
         let this_node = &log.identity().node;
         if let Some(member) = state.nodes.get(this_node)
             && member.incarnation.boot != daemon.parts.boot
@@ -107,7 +118,7 @@ pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: Rec
             continue;
         }
         let contacts = daemon.parts.heartbeats.contacts();
-        if let Some(name) = statement.off.iter().find(|name| is_heard(&state, &contacts, name)) {
+        if let Some(name) = statement.off.iter().find(|name| has_recent_heartbeat(&state, &contacts, name)) {
             let text = format!(
                 "{name} was stated to be off, and is heard: switch it off; until then this node takes over no services"
             );
@@ -127,21 +138,19 @@ pub(crate) async fn commit_statement(daemon: &Daemon, dir: &Path, statement: Rec
     }
 }
 
-/// Whether the boot that the state has for a node has sent a heartbeat recently.
-fn is_heard(state: &State, contacts: &HeartbeatContacts, name: &NodeId) -> bool {
+/// Whether a heartbeat from the node's last known boot has arrived within [`REQUIRED_SILENCE`].
+fn has_recent_heartbeat(state: &State, contacts: &HeartbeatContacts, name: &NodeId) -> bool {
     let Some(node) = state.nodes.get(name) else { return false };
     let contact = contacts.peers.get(name).and_then(|contact| contact.boot(&node.incarnation.boot));
     contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
 }
 
-/// Shows in `status` that peers say that this node was left behind. Only messages about this node's own generation
-/// count. The log handles a newer generation, and a peer that reports an older one was itself left behind.
-pub(crate) async fn report_left_behind(
-    daemon: Arc<Daemon>,
-    mut left_behind: watch::Receiver<Option<LeftBehindNotice>>,
-) {
-    while left_behind.changed().await.is_ok() {
-        let notice = left_behind.borrow_and_update().clone();
+/// Shows in `hafen status` when a peer reports that a `hafen recover` has excluded this node. Only reports for the
+/// current generation of this node's log are shown. The log itself handles a newer generation, and a peer with an older
+/// generation is the one that was excluded.
+pub(crate) async fn report_left_behind(daemon: Arc<Daemon>, mut notices: watch::Receiver<Option<LeftBehindNotice>>) {
+    while notices.changed().await.is_ok() {
+        let notice = notices.borrow_and_update().clone();
         if let Some(notice) = notice
             && notice.generation == daemon.log().identity().generation
         {

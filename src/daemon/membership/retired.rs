@@ -1,8 +1,8 @@
-//! Handles a node that must not use its log any more, and messages from other such nodes.
+//! Handles the case that this node may no longer use its Raft log, and reports from other nodes in that situation.
 //!
-//! The core stops the services (`reconcile::Node`). There are two cases. If the disk of the node went back in time, the
-//! node tells the others, which have it fenced, and its daemon ends with the reason. If the cluster left the node
-//! behind, its daemon stays, so that `hafen status` there explains how to join again.
+//! `reconcile::Node` stops the services. There are two cases. If the node's disk was restored to an older state, the
+//! node reports this to the others, which fence it, and its daemon exits with the reason. If `hafen recover` has
+//! excluded the node, its daemon keeps running, so that `hafen status` can explain how to join again.
 
 use super::recover::RECOVERY_CONDITION;
 use crate::shared::Daemon;
@@ -15,27 +15,30 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
-/// The key of the condition that names the nodes for which this node waits at its start.
+/// The key under which `hafen status` lists the nodes that this node waits for after its start.
 const STARTUP_CONDITION: &str = "start";
-/// The key of the condition that this node is out of the cluster. The reason and the next steps have their own
-/// condition.
+/// The key under which `hafen status` shows that this node is no longer a member. The reason is shown under
+/// [`RECOVERY_CONDITION`].
 const RETIRED_CONDITION: &str = "out";
-/// If all nodes answer, the start is over within this time, and no condition is shown.
+/// How long after its start a daemon waits before it reports unresponsive nodes. If all nodes respond, the start takes
+/// less time.
 const STARTUP_GRACE: Duration = Duration::from_millis(500);
-/// Pause between two messages to the others, because a new leader may have missed the last one. Also the pause between
-/// two checks.
+/// The interval at which a node that is no longer a member repeats its actions. For example, it reports its restored
+/// disk again, because a new leader may have missed the last report.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// How long an ending daemon tries to reach the others. The next daemon sends the message again.
+/// How long an exiting daemon tries to report its restored disk to the other nodes. If that fails, the next daemon
+/// reports it.
 const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Waits until the log stops for a reason that ends the daemon at once, and returns that reason.
+/// Waits until the Raft log halts, and returns the error that must end the daemon. If the log halts because this node
+/// is no longer a member, this notifies the reconciler and never returns.
 pub(crate) async fn wait_for_log_halt(
     daemon: Arc<Daemon>,
     boot: BootId,
     events: mpsc::UnboundedSender<Event>,
 ) -> LogError {
-    let mut halted = daemon.log().watch_halt();
-    let reason = match halted.wait_for(Option::is_some).await {
+    let mut halt_reason = daemon.log().watch_halt();
+    let reason = match halt_reason.wait_for(Option::is_some).await {
         Ok(reason) => reason.clone(),
         Err(_) => None,
     };
@@ -51,7 +54,7 @@ pub(crate) async fn wait_for_log_halt(
         Some(format!("{} is no longer a member of the cluster", daemon.node_config().name)),
     );
     daemon.set_condition(RECOVERY_CONDITION, Some(reason.to_string()));
-    // An error means that the core has ended.
+    // Sending fails only if the event loop has already ended.
     let _ = events.send(Event::Retired(retirement));
     match retirement {
         RetirementReason::LeftBehind => std::future::pending().await,
@@ -62,7 +65,8 @@ pub(crate) async fn wait_for_log_halt(
     }
 }
 
-/// Call this after the core has ended. If the disk went back in time, tells the others and returns the error.
+/// If this node's disk was restored to an older state, reports that to the other nodes and returns the error. Call this
+/// after the event loop has ended.
 pub(crate) async fn fail_if_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId) -> Result<(), LogError> {
     let reason = daemon.log().watch_halt().borrow().clone();
     let Some(reason @ LogError::Reverted { .. }) = reason else { return Ok(()) };
@@ -70,46 +74,47 @@ pub(crate) async fn fail_if_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId) -
     Err(reason)
 }
 
-/// Whether the cluster went on without this node.
+/// Whether a `hafen recover` on another node has excluded this node from the cluster.
 pub(crate) fn is_left_behind(daemon: &Daemon) -> bool {
     matches!(&*daemon.log().watch_halt().borrow(), Some(LogError::LeftBehind { .. }))
 }
 
-/// Answers `hafen status` until the daemon is ended, and sends nothing to the other nodes: a node that went on alone
-/// takes over no services while it still hears this one. Call it when nothing runs here any more.
+/// Stops all heartbeats, and only serves `hafen status` until the daemon is terminated. The heartbeats must stop
+/// because the node that ran `hafen recover` takes over no services while it receives them. Call this only after all
+/// local services have stopped.
 pub(crate) async fn serve_status_only(daemon: &Arc<Daemon>, heartbeats: &HeartbeatService) {
     tracing::warn!("this node was left behind and runs nothing; it waits for its operator");
-    // Repeat this, because the task that follows the members may have set the peers again.
+    // Clear the peers repeatedly, because `reconcile_members` may set them again.
     while !daemon.shutdown_token().is_cancelled() {
         heartbeats.set_peers(Default::default());
         let _ = tokio::time::timeout(REPEAT_INTERVAL, daemon.shutdown_token().cancelled()).await;
     }
 }
 
-/// Tells every peer once that the disk of this node went back in time.
+/// Sends every peer one report that this node's disk was restored to an older state.
 async fn announce_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId, reason: &LogError) {
     let LogError::Reverted { what: details, .. } = reason else { return };
     let explanation = format!("its disk went back in time: {details}");
     let notice = RevertReport { node: daemon.node_config().name.clone(), boot: boot.clone(), why: explanation };
-    let mut sends = JoinSet::new();
+    let mut pending_reports = JoinSet::new();
     for peer in daemon.peers().addresses().into_keys() {
         let log = daemon.log().clone();
         let notice = notice.clone();
-        sends.spawn(async move {
+        pending_reports.spawn(async move {
             if let Err(error) = log.send_revert_report(&peer, &notice).await {
                 tracing::info!(%peer, %error, "was not told that the disk of this node went back in time");
             }
         });
     }
-    while sends.join_next().await.is_some() {}
+    while pending_reports.join_next().await.is_some() {}
 }
 
-/// Forwards to the core what other nodes report about their disks.
+/// Forwards to the reconciler the reports of other nodes whose disks were restored to an older state.
 pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<Event>) {
     let mut notices = daemon.log().watch_revert_reports();
     while notices.changed().await.is_ok() {
-        let latest = notices.borrow_and_update().clone();
-        for RevertReport { node, boot, why: reason } in latest.into_values() {
+        let latest_reports = notices.borrow_and_update().clone();
+        for RevertReport { node, boot, why: reason } in latest_reports.into_values() {
             if events.send(Event::DiskReverted { node, boot, reason }).is_err() {
                 return;
             }
@@ -117,7 +122,7 @@ pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::
     }
 }
 
-/// Shows in `status` for which nodes this node waits before it takes part.
+/// Shows in `hafen status` which nodes must respond before this newly started node takes part in the cluster.
 pub(crate) async fn report_awaited_nodes(daemon: Arc<Daemon>) {
     let mut awaited = daemon.log().watch_awaited();
     tokio::time::sleep(STARTUP_GRACE).await;
@@ -133,20 +138,20 @@ pub(crate) async fn report_awaited_nodes(daemon: Arc<Daemon>) {
 fn startup_condition(this_node: &NodeId, awaited: &AwaitedMembers) -> Option<String> {
     match awaited {
         AwaitedMembers::Nobody => None,
-        AwaitedMembers::Majority(silent) => Some(format!(
+        AwaitedMembers::Majority(unresponsive_nodes) => Some(format!(
             "{this_node} has started and waits for a majority of the voters: no answer yet from {}",
-            join_names(silent)
+            comma_separated_names(unresponsive_nodes)
         )),
-        AwaitedMembers::Silent(silent, max_wait) => Some(format!(
+        AwaitedMembers::Silent(unresponsive_nodes, max_wait) => Some(format!(
             "{this_node} has started and waits, for {} at most, for an answer from {}: the cluster may have gone on there without \
              this node",
             duration::format(*max_wait),
-            join_names(silent)
+            comma_separated_names(unresponsive_nodes)
         )),
     }
 }
 
-fn join_names(nodes: &[NodeId]) -> String {
+fn comma_separated_names(nodes: &[NodeId]) -> String {
     nodes.iter().map(NodeId::as_str).collect::<Vec<_>>().join(", ")
 }
 

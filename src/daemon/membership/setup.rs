@@ -21,24 +21,26 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(30);
 #[serde(deny_unknown_fields, rename_all = "camelCase")]
 pub struct LocalNodeConfig {
     pub name: NodeId,
-    /// One address per network. The first is link 0.
+    /// The IP addresses of this node, one per network. The position in the list is the number of the heartbeat link.
     pub addresses: Vec<IpAddr>,
     pub port: u16,
-    /// The generation of the log with which this node begins. If a log already exists, its own generation counts.
+    /// The generation of the Raft log (a counter of `hafen recover` runs) at the time this node joined. Once a log
+    /// exists on disk, the generation stored in it is used instead.
     #[serde(default)]
     pub generation: u64,
-    /// The number of this machine among those that joined the cluster.
+    /// Distinguishes this machine from earlier machines with the same node name. It is the index of the log entry that
+    /// admitted the machine, or 0 if it has no number.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub machine: u64,
-    /// The addresses that git names, while the machine does not have them yet.
+    /// New addresses that git assigns to this node, but that the machine does not have yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     #[serde(rename = "wanted")]
     pub pending_addresses: Vec<IpAddr>,
-    /// The addresses from `hafen renumber`, until git has the same.
+    /// The addresses of nodes that were given to `hafen renumber`. They are removed once git has the same addresses.
     #[serde(default, skip_serializing_if = "RenumberedAddresses::is_empty")]
     #[serde(rename = "moved")]
     pub renumbered: RenumberedAddresses,
-    /// The nodes to ask first, until the log names the members.
+    /// The nodes to contact after a start, until this node has learned the members from the log.
     pub peers: BTreeMap<NodeId, PeerAddr>,
 }
 
@@ -62,12 +64,12 @@ pub struct JoinOptions {
     pub port: u16,
 }
 
-/// What the person who joins a machine should know.
+/// Information that `hafen join` shows to the user after it has succeeded.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JoinOutcome {
-    /// What happened to an earlier machine or join of this name.
+    /// A note for the user if the node name was in use before: it says what happened to the previous machine.
     pub predecessor_note: Option<String>,
-    /// Where the data of an earlier join of this machine is.
+    /// The directory to which the old data was moved, if this machine had joined the cluster before.
     pub archive_dir: Option<PathBuf>,
 }
 
@@ -96,10 +98,11 @@ pub(crate) async fn init(options: &InitOptions) -> Result<(), DaemonError> {
     config.store(&options.data_dir)
 }
 
-/// Gets a certificate with a token, and stores the data that the cluster sends. The daemon must not be running.
+/// Joins this machine to a cluster: exchanges the join token for a certificate, and stores the cluster's response. The
+/// daemon must not be running.
 ///
-/// Can be repeated after any failure. The data of an earlier join is archived as soon as the cluster has admitted this
-/// machine again. The cluster refuses that while the node may be alive.
+/// The call can be repeated after any failure. If the machine has joined before, its old data is archived once the
+/// cluster has admitted it again. The cluster refuses to admit it while the old node may still be running.
 pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonError> {
     let name = parse_node_name(&options.name, &options.addresses)?;
     let token: JoinToken = options.token.parse()?;
@@ -109,7 +112,7 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
     make_data_dir(&options.data_dir)?;
     let result = request_join(options, name, &token, has_joined_before).await;
     if result.is_err() && !dir_existed {
-        // This fails if the directory contains anything, which must then be kept.
+        // `remove_dir` removes only an empty directory, so no data is lost.
         let _ = std::fs::remove_dir(&options.data_dir);
     }
     result
@@ -119,9 +122,9 @@ pub(crate) async fn join(options: &JoinOptions) -> Result<JoinOutcome, DaemonErr
 /// Fails if the data directory belongs to another node, or if its daemon runs.
 fn has_earlier_join(data_dir: &Path, name: &NodeId, token: &JoinToken) -> Result<bool, DaemonError> {
     let Err(error) = identity::ensure_no_identity(data_dir) else { return Ok(false) };
-    let Ok(stored) = NodeIdentity::load(data_dir) else { return Err(error.into()) };
-    let is_same_cluster = stored.ca_fingerprint().is_ok_and(|fingerprint| fingerprint == token.ca_fingerprint);
-    let is_same_node = is_same_cluster && (stored.node == *name || has_never_run(data_dir));
+    let Ok(stored_identity) = NodeIdentity::load(data_dir) else { return Err(error.into()) };
+    let is_same_cluster = stored_identity.ca_fingerprint().is_ok_and(|fingerprint| fingerprint == token.ca_fingerprint);
+    let is_same_node = is_same_cluster && (stored_identity.node == *name || has_never_run(data_dir));
     if is_same_node && !log::is_open(data_dir) { Ok(true) } else { Err(error.into()) }
 }
 
@@ -146,11 +149,11 @@ async fn request_join(
         csr: key.csr_pem.clone(),
     };
     let client = PinnedClient::new(token)?;
-    let grant: JoinGrant = client.post_json("/v1/join", &request, JOIN_TIMEOUT).await?;
+    let join_grant: JoinGrant = client.post_json("/v1/join", &request, JOIN_TIMEOUT).await?;
     let archive_dir =
         if has_joined_before { Some(archive_data_dir(&options.data_dir, clock::wall_ms())?) } else { None };
-    NodeIdentity::store_joined(&options.data_dir, &name, &key, &grant)?;
-    let JoinGrant { generation, machine, predecessor_note, peers, .. } = grant;
+    NodeIdentity::store_joined(&options.data_dir, &name, &key, &join_grant)?;
+    let JoinGrant { generation, machine, predecessor_note, peers, .. } = join_grant;
     let config = LocalNodeConfig {
         name,
         addresses: options.addresses.clone(),
@@ -165,12 +168,12 @@ async fn request_join(
     Ok(JoinOutcome { predecessor_note, archive_dir })
 }
 
-/// The prefix of the directories that keep what a machine knew as an earlier node.
+/// The name prefix of the archive directories, which hold a machine's data from an earlier cluster membership.
 const ARCHIVE_PREFIX: &str = "left-";
 
-/// Moves all data of the node into one subdirectory, so that the machine can join again. A new identity must not start
-/// with the old log. The records of rendered files stay: they are about this machine, and hold what `adopt` has
-/// replaced. Returns the subdirectory.
+/// Moves the node's data into an archive subdirectory, and returns its path. The machine can then join again, which it
+/// must not do with its old log. The records of rendered files are not moved: they describe files on this machine, and
+/// hold the originals that `adopt` has replaced.
 pub(crate) fn archive_data_dir(data_dir: &Path, wall_ms: u64) -> Result<PathBuf, DaemonError> {
     let archive_dir = data_dir.join(format!("{ARCHIVE_PREFIX}{wall_ms}"));
     std::fs::create_dir(&archive_dir).map_err(DaemonError::file(&archive_dir))?;
@@ -202,7 +205,7 @@ impl LocalNodeConfig {
     }
 }
 
-/// Replaces a file of the data directory in one step.
+/// Replaces a file atomically and syncs it to disk. Only the owner may read the new file.
 pub(crate) fn write_durably(path: &Path, text: &[u8]) -> Result<(), DaemonError> {
     hafen_fs::replace(path, text, FileMode::PRIVATE).map_err(DaemonError::file(path))
 }

@@ -8,15 +8,16 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Pause between two checks. A log grows by some KiB a second at most.
+/// The interval of the check for free disk space. It can be long, because the Raft log grows by at most a few KiB per
+/// second.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-/// Warn below this free space. The log, its snapshot and the next snapshot need some tens of MiB at most, and a push
-/// needs the size of its objects.
+/// The free disk space below which the node warns. The Raft log and two snapshots need at most a few tens of MiB, and a
+/// push needs space for its git objects.
 const MIN_FREE_BYTES: u64 = 64 << 20;
 /// Warn if fewer files than this can be created. Every journal entry and every git object is a file.
 const MIN_FREE_INODES: u64 = 1_000;
 
-/// Checks the disk until the daemon ends.
+/// Periodically checks the free space in the data directory, and shows a warning in `hafen status` when it is low.
 pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::PathBuf) {
     loop {
         let path = data_dir.clone();
@@ -33,13 +34,13 @@ pub(crate) async fn watch_free_space(daemon: Arc<Daemon>, data_dir: std::path::P
 #[derive(Debug, Clone, Copy)]
 struct FreeSpace {
     bytes: u64,
-    /// None if this file system does not count files.
+    /// The number of free inodes. `None` if the file system does not count inodes.
     inodes: Option<u64>,
     read_only: bool,
 }
 
 impl FreeSpace {
-    /// None if the system cannot report it.
+    /// Measures the file system that contains `path`. Returns `None` if `statvfs` fails.
     fn measure(path: &Path) -> Option<Self> {
         use nix::sys::statvfs::{FsFlags, statvfs};
         let stats = statvfs(path).ok()?;

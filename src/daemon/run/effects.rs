@@ -1,4 +1,5 @@
-//! Performs the effects that the core requests. Slow effects run as separate tasks, and their results return as events.
+//! Performs the side effects that the reconciler (`reconcile::Node`) requests. Slow effects run as separate tasks,
+//! which send their results back as events.
 
 use super::fencing;
 use super::transport::PeerTransport;
@@ -15,7 +16,7 @@ use std::path::Path;
 use std::sync::Arc;
 use tokio::sync::mpsc;
 
-/// Everything that is needed to perform effects.
+/// Performs the side effects that the reconciler requests, such as running agents and proposing log entries.
 #[derive(Clone)]
 pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
@@ -59,16 +60,16 @@ impl EffectExecutor {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let pause = runner.reconcile_guest(&guest).await;
-                    let _ = events.send(Event::GuestReconciled { guest, requeue_after: pause });
+                    let requeue_delay = runner.reconcile_guest(&guest).await;
+                    let _ = events.send(Event::GuestReconciled { guest, requeue_after: requeue_delay });
                 });
             }
             Effect::CheckSync { resource, command, timeout } => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
                 tokio::spawn(async move {
-                    let answer = runner.run_promote_if(&resource, &command, timeout).await;
-                    let _ = events.send(Event::SyncChecked { resource, in_sync: answer });
+                    let is_in_sync = runner.run_promote_if(&resource, &command, timeout).await;
+                    let _ = events.send(Event::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
             Effect::WatchProcesses { instance, agent } => {
@@ -113,7 +114,8 @@ impl EffectExecutor {
                         fencing::check_device(&runner, &name, device, target),
                         device_names::shared_devices(state.spec().map(Arc::as_ref))
                     );
-                    // A device that switches another node's machine must not be believed when it reads "off" either.
+                    // If the device is also configured for another node, it may report the wrong machine. So its check
+                    // fails, whatever it reads.
                     let reading = shared_devices.remove(&name).map_or(reading, PowerReading::Failed);
                     match &reading {
                         PowerReading::On => {}

@@ -1,8 +1,9 @@
-//! The core's loop: takes events, lets the core decide, and performs the effects in their order.
+//! The event loop: it passes events to the reconciler (`reconcile::Node`, also called the core), and performs the
+//! resulting effects in order.
 //!
-//! While all nodes are heard, the loop polls the heartbeats a few times within `suspectAfter`. As soon as a node is
-//! silent for longer than usual, it reads every new snapshot of the heartbeats. So a node is suspected as early as if
-//! the loop read every snapshot all the time, for a third of the processor time.
+//! While all nodes send heartbeats, the loop polls the heartbeat table only a few times per `suspectAfter`. As soon as
+//! a node is silent for longer than usual, the loop reads every update of the table. This detects failures as early as
+//! reading every update would, with a third of the CPU time.
 
 use super::effects::EffectExecutor;
 use super::transport::PeerTransport;
@@ -23,43 +24,46 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
-/// The largest number of events for one decision.
+/// The maximum number of events that are passed to the reconciler in one step.
 const MAX_EVENTS_PER_STEP: usize = 256;
-/// Log decisions that take longer than this, because the node decides nothing else in that time.
+/// A step of the reconciler that takes longer than this is logged, because it delays all other events.
 const SLOW_STEP_THRESHOLD: Duration = Duration::from_millis(100);
-/// How many times the heartbeats are checked within `suspectAfter` while all nodes are heard. This is often enough to
-/// notice a silence long before it counts.
+/// How often the heartbeat table is polled per `suspectAfter` while no node is silent. This is often enough to notice a
+/// silent node long before it must become suspect.
 const POLLS_PER_SUSPECT_AFTER: u32 = 6;
 
-/// The results that the loop publishes after every step, for `status`.
+/// The state of the reconciler that the event loop publishes after every step, for `hafen status`.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct CoreStatus {
+    /// Whether this node is without a quorum.
     pub is_isolated: bool,
-    /// True if this node has had no leader for long, or is a leader without followers. Raft's information about the
-    /// leader is then out of date.
+    /// Whether this node has had no leader, or has led without a majority, for longer than an election takes. The
+    /// leader that Raft reports is then out of date.
     pub is_leaderless: bool,
-    /// When this node last received anything new from the log, by the boot clock. None while the log works.
+    /// Since when this node has received nothing new from the Raft log, as time since boot. `None` while the log works
+    /// normally.
     pub log_silent_since: Option<Duration>,
-    /// The phases of local instances that could not be committed yet.
+    /// Phase changes of local instances, such as a completed stop, that could not be committed to the log yet.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,
+    /// The graph of planned actions.
     pub graph: Arc<Graph>,
-    /// Problems that are not in the agreed state: see [`Node::problem_messages`].
+    /// Messages about problems that only this node knows of. See [`Node::problem_messages`].
     pub problems: Vec<String>,
     /// The results of this node's last checks of fencing devices.
     pub device_checks: Arc<BTreeMap<DeviceId, DeviceCheckResult>>,
-    /// The answer of each device in those checks.
+    /// The response of each fencing device to this node's last check.
     pub device_answers: Arc<DeviceAnswers>,
-    /// Nodes that are heard but do not keep up with the log.
+    /// Nodes that send heartbeats but have fallen behind in the Raft log.
     pub lagging_nodes: Vec<Lag>,
-    /// Texts about nodes whose clock is far off.
+    /// Warnings about nodes whose wall clock is far off.
     pub clock_warnings: Vec<String>,
-    /// The agreed time, and the boot clock when this node first saw it. The agreed time does not advance between two
-    /// ticks.
+    /// The cluster-wide time from the log in ms, and the time since boot at which this node first saw that value. The
+    /// log updates its time only now and then, so readers add the time that has passed since.
     pub agreed_time: (u64, Duration),
 }
 
 impl CoreStatus {
-    /// Compares everything except the graph and the device checks.
+    /// Whether the two statuses differ, ignoring the action graph and the checks of fencing devices.
     fn differs_from(&self, other: &Self) -> bool {
         self.is_isolated != other.is_isolated
             || self.is_leaderless != other.is_leaderless
@@ -80,7 +84,7 @@ pub(crate) struct EventLoopInputs {
     pub peers: PeerClients,
 }
 
-/// What the loop leaves behind when it ends.
+/// Whether services may still run on this node when the event loop ends.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LoopExit {
     /// No service of the cluster runs on this node any more.
@@ -88,7 +92,7 @@ pub(crate) enum LoopExit {
     ServicesMayRun,
 }
 
-/// Runs until the core asks to exit or `shutdown` is cancelled.
+/// Runs the event loop until the reconciler requests an exit or `shutdown` is cancelled.
 pub(crate) async fn run(
     config: ReconcilerConfig,
     log: RaftLog<PeerTransport>,
@@ -107,7 +111,7 @@ pub(crate) async fn run(
     let mut snapshot_times = inputs.heartbeats.snapshot_times();
     let mut detection = FailureDetection::DEFAULT;
     let mut idle_poll = idle_poll_interval(&detection);
-    let mut is_quiet = false;
+    let mut are_heartbeats_settled = false;
     let mut was_fenced = false;
     let mut target = None;
     let mut finished_device_checks = 0;
@@ -116,7 +120,7 @@ pub(crate) async fn run(
     let mut agreed_time = (log.state().now_ms, clock::time_since_boot());
     loop {
         let sleep = node.next_wake().map(|wake_at| wake_at.saturating_sub(clock::time_since_boot()));
-        let first = tokio::select! {
+        let first_event = tokio::select! {
             () = shutdown.cancelled() => return LoopExit::ServicesMayRun,
             changed = states.changed() => match changed {
                 Ok(()) => Event::Committed(states.borrow_and_update().clone()),
@@ -139,17 +143,18 @@ pub(crate) async fn run(
                 contacts_event(&inputs.heartbeats)
             }
             _ = idle_poll.tick() => contacts_event(&inputs.heartbeats),
-            Ok(()) = snapshot_times.changed(), if !is_quiet => contacts_event(&inputs.heartbeats),
+            Ok(()) = snapshot_times.changed(), if !are_heartbeats_settled => contacts_event(&inputs.heartbeats),
             () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => Event::Tick,
         };
-        if let Event::Contacts(contacts) = &first {
-            is_quiet = !node.is_leased() && contacts.is_settled(detection.heartbeat, detection.suspect_after);
+        if let Event::Contacts(contacts) = &first_event {
+            are_heartbeats_settled =
+                !node.is_leased() && contacts.is_settled(detection.heartbeat, detection.suspect_after);
             snapshot_times.mark_unchanged();
             idle_poll.reset();
         }
-        let has_contacts = matches!(first, Event::Contacts(_));
-        let mut events = drain_pending_events(first, &mut inputs.events, &mut states);
-        if has_contacts {
+        let has_contacts_event = matches!(first_event, Event::Contacts(_));
+        let mut events = drain_pending_events(first_event, &mut inputs.events, &mut states);
+        if has_contacts_event {
             let quorum_ack_age = raft_status.borrow().quorum_ack_age;
             events
                 .push(Event::LogProgress(ProgressSnapshot::from_table(&inputs.heartbeats.contacts(), quorum_ack_age)));
@@ -160,8 +165,8 @@ pub(crate) async fn run(
             lease_start = Some(sent_at);
             events.push(Event::LeaseRenewed { sent_at });
         }
-        let has_commit = events.iter().any(|event| matches!(event, Event::Committed(_)));
-        if has_commit {
+        let has_new_state = events.iter().any(|event| matches!(event, Event::Committed(_)));
+        if has_new_state {
             let state = log.state();
             if state.now_ms != agreed_time.0 {
                 agreed_time = (state.now_ms, clock::time_since_boot());
@@ -171,22 +176,22 @@ pub(crate) async fn run(
                 tracing::info!(revision = revision.as_ref().map(|revision| revision.short()), "a new target");
                 target = revision;
             }
-            let configured = state.spec().map(|spec| spec.cluster.detection);
-            if let Some(timing) = configured
+            let configured_detection = state.spec().map(|spec| spec.cluster.detection);
+            if let Some(timing) = configured_detection
                 && timing != detection
             {
                 detection = timing;
                 inputs.heartbeats.set_timing(timing.heartbeat, timing.suspect_after / 2);
                 idle_poll = idle_poll_interval(&timing);
-                is_quiet = false;
+                are_heartbeats_settled = false;
             }
         }
         let started_at = clock::time_since_boot();
-        let count = events.len();
+        let event_count = events.len();
         let effects = node.step_all(started_at, clock::wall_ms(), events);
         let elapsed = clock::time_since_boot().saturating_sub(started_at);
         if elapsed > SLOW_STEP_THRESHOLD {
-            tracing::info!(ms = elapsed.as_millis(), events = count, effects = effects.len(), "a slow decision");
+            tracing::info!(ms = elapsed.as_millis(), events = event_count, effects = effects.len(), "a slow decision");
         }
         let own_progress = node.own_log_progress();
         if log_progress != own_progress {
@@ -205,11 +210,11 @@ pub(crate) async fn run(
             // A fenced boot may not decide anything, so it must not become leader.
             log.allow_elections(if is_fenced { Candidacy::Forbidden } else { Candidacy::Allowed });
         }
-        let has_new_checks = finished_device_checks != node.finished_device_checks();
+        let has_new_device_checks = finished_device_checks != node.finished_device_checks();
         finished_device_checks = node.finished_device_checks();
         let mut status = read_status(&node, &core_status.borrow(), agreed_time);
         log_new_problems(&core_status.borrow(), &status);
-        if has_commit || has_new_checks || status.differs_from(&core_status.borrow()) {
+        if has_new_state || has_new_device_checks || status.differs_from(&core_status.borrow()) {
             status.device_checks = Arc::new(node.device_check_results());
             status.device_answers = Arc::new(node.device_answers());
             status.graph = Arc::new(node.graph().clone());
@@ -222,8 +227,8 @@ fn contacts_event(heartbeats: &HeartbeatService) -> Event {
     Event::Contacts(ContactSnapshot::from_table(&heartbeats.contacts()))
 }
 
-/// Reads the cheap parts of the status from the core. The graph and the device checks are taken from `previous`,
-/// because copying them after every step would cost too much.
+/// Builds a [`CoreStatus`] from the reconciler. The action graph and the device checks are reused from `previous`,
+/// because cloning them after every step would be too slow.
 fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration)) -> CoreStatus {
     CoreStatus {
         is_isolated: node.is_isolated(),
@@ -231,7 +236,7 @@ fn read_status(node: &Node, previous: &CoreStatus, agreed_time: (u64, Duration))
         log_silent_since: node.log_silent_since(),
         uncommitted: node.uncommitted(),
         problems: node.problem_messages(),
-        lagging_nodes: keep_first_estimates(&previous.lagging_nodes, node.laggards()),
+        lagging_nodes: keep_lag_start_times(&previous.lagging_nodes, node.laggards()),
         clock_warnings: node.clock_skew_messages(),
         agreed_time,
         graph: Arc::clone(&previous.graph),
@@ -250,27 +255,29 @@ fn log_new_problems(previous: &CoreStatus, current: &CoreStatus) {
     }
 }
 
-/// Keeps the first estimate of when a node began to lag. Each heartbeat gives a new estimate, which differs by some ms.
-fn keep_first_estimates(old: &[Lag], new: Vec<Lag>) -> Vec<Lag> {
+/// Returns the `new` list of lagging nodes, but keeps the start times of lags that are already in `old`. Each heartbeat
+/// gives a slightly different estimate of the start time, which would look like a change.
+fn keep_lag_start_times(old: &[Lag], new: Vec<Lag>) -> Vec<Lag> {
     new.into_iter().map(|lag| old.iter().find(|old| old.eq_ignoring_time(&lag)).cloned().unwrap_or(lag)).collect()
 }
 
-/// The ticks at which the heartbeats are checked while all nodes are heard.
+/// The timer for polling the heartbeat table while no node is silent.
 fn idle_poll_interval(detection: &FailureDetection) -> tokio::time::Interval {
-    let pause = (detection.suspect_after / POLLS_PER_SUSPECT_AFTER).clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
-    let mut ticks = tokio::time::interval(pause);
+    let poll_interval =
+        (detection.suspect_after / POLLS_PER_SUSPECT_AFTER).clamp(Duration::from_millis(1), MAX_POLL_INTERVAL);
+    let mut ticks = tokio::time::interval(poll_interval);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     ticks
 }
 
-/// Adds the events that have arrived in the meantime. The answer to a proposal implies that its entry is applied, so
-/// the new state goes first.
+/// Returns `first` and the other queued events as one batch. A new committed state goes to the front, because the
+/// reconciler expects to have seen a log entry before it gets the result of that entry's proposal.
 fn drain_pending_events(
-    first: Event,
+    first_event: Event,
     events: &mut mpsc::UnboundedReceiver<Event>,
     states: &mut watch::Receiver<Arc<hafen_state::State>>,
 ) -> Vec<Event> {
-    let mut batch = vec![first];
+    let mut batch = vec![first_event];
     while batch.len() < MAX_EVENTS_PER_STEP
         && let Ok(event) = events.try_recv()
     {

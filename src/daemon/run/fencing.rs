@@ -1,5 +1,5 @@
-//! Carries out one fencing attempt on its executor. It switches off every device of a level, and then reads that all of
-//! them are off. For a reboot it switches every device on again, after the result of the attempt is committed.
+//! Carries out one fencing attempt. It switches off every device of a fencing level, and then verifies that all of them
+//! read "off". For a reboot, it switches the devices on again after the result of the attempt is committed.
 //!
 //! [`switch_off`] → a [`FenceOutcome`]. It is `Off` only if every `off` succeeded and every device read off after the
 //! last `off`. A time-out of one device or of the whole attempt is a failure. Nothing is kept between attempts.
@@ -38,7 +38,7 @@ enum SwitchOnFailure {
     TimedOut,
 }
 
-/// Makes one attempt with the devices of one level, within `timeout`.
+/// Tries once to switch `target` off with all devices of one fencing level. Fails after `timeout`.
 pub(crate) async fn switch_off(
     driver: &impl FenceDriver,
     target: &NodeId,
@@ -64,14 +64,16 @@ async fn switch_off_and_verify(
     for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::Off, timeout).await {
         match reading {
             FenceReading::PoweredOff => {}
-            // A successful `off` is no evidence. Only the reading "off" is.
+            // A successful `off` command does not prove that the node is off. The device must also report the power
+            // state "off".
             FenceReading::Done => return FenceOutcome::Failed(format!("{name}: nothing read it after `off`")),
             FenceReading::PoweredOn => return FenceOutcome::Failed(format!("{name}: still reads on after `off`")),
             FenceReading::Failed(error) => return FenceOutcome::Failed(format!("{name}: {error}")),
             FenceReading::TimedOut => return FenceOutcome::Failed(format!("{name}: timed out")),
         }
     }
-    // A single device was already read by its own `off`. With several devices, the first one may be on again.
+    // The `off` action has already read the power state of each device. With several devices, read them all again,
+    // because one may have come back on before the last one went off.
     if devices.len() > 1 {
         for (name, reading) in send_to_all(driver, target, devices, FenceAgentAction::Status, timeout).await {
             if reading != FenceReading::PoweredOff {
@@ -117,21 +119,21 @@ pub(crate) async fn check_device(
     target: NodeId,
 ) -> PowerReading {
     let timeout = device.timeout;
-    let tries = device.retries + 1;
+    let max_attempts = device.retries + 1;
     let request =
         FenceAgentRequest { device_id: name.clone(), device, target, action: FenceAgentAction::Status, timeout };
-    let mut failure = String::new();
-    for _ in 0..tries {
+    let mut last_error = String::new();
+    for _ in 0..max_attempts {
         match driver.fence(request.clone()).await.reading {
             FenceReading::Done | FenceReading::PoweredOn => return PowerReading::On,
             FenceReading::PoweredOff => return PowerReading::Off,
-            FenceReading::Failed(error) => failure = error,
+            FenceReading::Failed(error) => last_error = error,
             FenceReading::TimedOut => {
                 return PowerReading::Failed(format!("no answer within {}", duration::format(timeout)));
             }
         }
     }
-    PowerReading::Failed(failure)
+    PowerReading::Failed(last_error)
 }
 
 /// Sends one action to all devices at the same time, and waits for all readings.

@@ -1,5 +1,6 @@
-//! Confirms the leadership in regular rounds, so that heartbeats can extend leases. A heartbeat counts for a lease only
-//! if a majority confirms this leader after the heartbeat arrived.
+//! Lets the leader confirm at regular intervals that a majority still follows it. A node that is fenced by its watchdog
+//! may run services only while it holds a lease, which its heartbeats extend. A heartbeat extends the lease only if the
+//! leadership is confirmed after the heartbeat arrived.
 //!
 //! This is needed only if some node is fenced by its watchdog. The order of the steps is essential: first read the
 //! heartbeats, then the time, then ask the majority.
@@ -13,10 +14,12 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
 
-/// Much shorter than `selfStopAfter`, so that one lost round does no harm.
+/// The interval at which the leader confirms its leadership. It is much shorter than `selfStopAfter`, so one failed
+/// confirmation does not let a lease expire.
 const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Runs the rounds while this node leads, until the core has ended.
+/// While this node leads, regularly asks a majority to confirm that, and passes each confirmation to the reconciler.
+/// Runs until the event loop has ended.
 pub(crate) async fn run_leadership_rounds(
     log: RaftLog<PeerTransport>,
     heartbeats: Arc<HeartbeatService>,

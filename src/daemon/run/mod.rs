@@ -1,4 +1,4 @@
-//! The life of a daemon, from its start to its end.
+//! Starts the daemon, runs its event loop and background tasks, and shuts it down.
 
 pub(crate) mod disk;
 pub(crate) mod effects;
@@ -33,12 +33,13 @@ use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 use transport::{LeftBehindNotice, PeerTransport};
 
-/// How many process exits may be queued for the core. The sender waits while the queue is full.
+/// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
+/// queue is full.
 const MAX_QUEUED_EXITS: usize = 256;
-/// How long to wait for the core after a signal. The core's own limits are shorter, so this only matters if it does not
-/// answer.
+/// How long to wait for the reconciler to exit after SIGTERM or SIGINT. Its own timeouts are shorter, so this one
+/// applies only if it hangs.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
-/// How long open requests and tasks may go on when the daemon ends.
+/// How long open requests and tasks may continue when the daemon shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
 
 /// Runs until the node has left, a signal ends the daemon, or it cannot go on.
@@ -49,9 +50,9 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
     let node_config = addresses::adopt_pending_addresses(&data_dir, LocalNodeConfig::load(&data_dir)?)?;
     let peers = PeerClients::new(&identity, node_config.addresses.clone())?;
     peers.set_peers(node_config.peers.clone())?;
-    // Take over the watchdog first: its time-out is running, and opening the log may take longer than that. The earlier
-    // daemon's permission to pet it still holds. If that daemon still runs, it holds the device, so this one cannot
-    // open it.
+    // Take over the watchdog from the previous daemon first, because opening the log may take longer than the
+    // watchdog's timeout. This daemon may pet it for as long as the previous one was allowed to. If the previous daemon
+    // still runs, it holds the device, so this daemon cannot open it.
     let boot = net::boot::effective_boot_id(&data_dir)?.with_machine_number(node_config.machine);
     std::fs::create_dir_all(&run_dir).map_err(DaemonError::file(&run_dir))?;
     let watchdog = Arc::new(Watchdog::resume(&run_dir, &boot));
@@ -65,23 +66,23 @@ pub(super) async fn run(options: &RunOptions) -> Result<DaemonExit, DaemonError>
 
     let listeners = addresses::listen(&node_config)?;
 
-    // Send heartbeats before the journal is settled, because settling may take longer than the others wait for a
-    // heartbeat.
+    // Start the heartbeats before cleaning up the previous daemon's interrupted operations. The cleanup may take so
+    // long that the other nodes would suspect this one.
     let heartbeats = Arc::new(start_heartbeats(&identity, &node_config, &log, incarnation.clone())?);
 
-    let binary = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
+    let executable_path = std::env::current_exe().map_err(DaemonError::file("/proc/self/exe"))?;
     let socket = data_dir.join("hafen.sock");
     let agent_config = agent::RunnerConfig {
         socket: socket.clone(),
         ..agent::RunnerConfig::new(data_dir.clone(), run_dir, node_config.name.clone())
     };
-    install_shims(&agent_config.shim_dir, &binary)?;
+    install_shims(&agent_config.shim_dir, &executable_path)?;
     let (exit_sender, process_exits) = mpsc::channel(MAX_QUEUED_EXITS);
     let runner = AgentRunner::new(agent_config, exit_sender)?;
     for entry in runner.clean_up_interrupted_ops().await {
         tracing::warn!(op = ?entry.op, fate = ?entry.fate, "an operation of an earlier daemon was settled");
     }
-    let repo = Repo::open_or_init(&data_dir.join("repo.git"), &binary, &socket)?;
+    let repo = Repo::open_or_init(&data_dir.join("repo.git"), &executable_path, &socket)?;
     permissions::restrict_permissions(&data_dir)?;
 
     let shutdown = CancellationToken::new();
@@ -137,27 +138,29 @@ async fn start_log(
     transport: PeerTransport,
 ) -> Result<RaftLog<PeerTransport>, DaemonError> {
     let generation = log::read_generation(data_dir)?.unwrap_or(node_config.generation);
-    // The number of a machine is the index of the entry that admitted it. `recover` may have continued a shorter log.
+    // The machine number is the index of the log entry that admitted this machine. After `hafen recover` the log may be
+    // shorter, so the index is valid only if the generation is unchanged.
     let joined_at = LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
     let config = log::LogConfig { joined_at, ..log::LogConfig::DEFAULT };
     Ok(RaftLog::start(config, data_dir, log_identity(identity, generation), transport).await?)
 }
 
-/// Starts heartbeats to the members in the log, or to the stored peers while the log names none.
+/// Starts sending heartbeats to the members that the log lists. If the log lists none yet, uses the peers from
+/// `node.json`.
 fn start_heartbeats(
     identity: &NodeIdentity,
     node_config: &LocalNodeConfig,
     log: &RaftLog<PeerTransport>,
     incarnation: Incarnation,
 ) -> Result<HeartbeatService, DaemonError> {
-    let admitted = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
+    let admitted_peers = members::peer_addresses(&log.state(), &node_config.name, &node_config.renumbered);
     let config = HeartbeatConfig {
         incarnation,
         links: node_config.addresses.clone(),
         port: node_config.port,
         interval: FailureDetection::DEFAULT.heartbeat,
         stall_after: FailureDetection::DEFAULT.suspect_after / 2,
-        peers: if admitted.is_empty() { node_config.peers.clone() } else { admitted },
+        peers: if admitted_peers.is_empty() { node_config.peers.clone() } else { admitted_peers },
     };
     Ok(HeartbeatService::start(identity, config)?)
 }
@@ -178,24 +181,24 @@ fn serve_network(daemon: &Arc<Daemon>, data_dir: &Path, listeners: Vec<TcpListen
     Ok(())
 }
 
-/// Starts the tasks that run beside the core until the daemon ends.
+/// Starts the background tasks, which run alongside the event loop until the daemon ends.
 fn spawn_background_tasks(
     daemon: &Arc<Daemon>,
     data_dir: &Path,
-    left_behind: watch::Receiver<Option<LeftBehindNotice>>,
+    left_behind_notices: watch::Receiver<Option<LeftBehindNotice>>,
 ) {
     let DaemonParts { log, heartbeats, events, shutdown, .. } = &daemon.parts;
     tokio::spawn(shared::collect_events(daemon.clone()));
     tokio::spawn(history_file::record_history(daemon.clone(), data_dir.to_owned()));
-    tokio::spawn(changes::count_status_changes(daemon.clone()));
+    tokio::spawn(changes::invalidate_status_on_change(daemon.clone()));
 
-    // The core must learn of a pending recovery before its first step.
+    // The reconciler must know of an uncommitted `hafen recover` before its first step.
     let statement = recover::pending_statement(data_dir, log.identity().generation);
     if let Some(statement) = &statement {
         let _ = events.send(reconcile::Event::Recovering { generation: statement.generation });
     }
     tokio::spawn(manage_members(daemon.clone(), data_dir.to_owned(), statement));
-    tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind));
+    tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind_notices));
     tokio::spawn(retired::report_awaited_nodes(daemon.clone()));
     tokio::spawn(retired::forward_reverted_notices(daemon.clone(), events.clone()));
     tokio::spawn(lease_rounds::run_leadership_rounds(log.clone(), heartbeats.clone(), events.clone()));
@@ -208,7 +211,7 @@ fn spawn_background_tasks(
     tokio::spawn(shut_down_on_signal(events.clone(), shutdown.clone()));
 }
 
-/// Keeps the members of the log up to date. No node is admitted before a pending recovery is committed.
+/// Keeps the members of the Raft log up to date. If a `hafen recover` is not committed yet, commits it first.
 async fn manage_members(daemon: Arc<Daemon>, data_dir: PathBuf, recovery: Option<recover::RecoveryStatement>) {
     if let Some(statement) = recovery {
         recover::commit_statement(&daemon, &data_dir, statement).await;
@@ -231,7 +234,7 @@ fn reconciler_config(node_config: &LocalNodeConfig, incarnation: Incarnation) ->
     }
 }
 
-/// Cleans up after the core has ended.
+/// Shuts the daemon down after its event loop has ended.
 async fn shut_down(
     daemon: &Arc<Daemon>,
     loop_exit: LoopExit,
@@ -243,35 +246,36 @@ async fn shut_down(
         daemon.shutdown_token().cancel();
         return Err(reason.into());
     }
-    let is_clean = loop_exit == LoopExit::ServicesStopped;
-    if is_clean {
+    let are_services_stopped = loop_exit == LoopExit::ServicesStopped;
+    if are_services_stopped {
         // The node has left and runs nothing, so its watchdog must not reset it.
         watchdog.disarm();
-        guests::take_down_replicas(daemon).await;
+        guests::take_down_disk_replicas(daemon).await;
     }
     let is_left_behind = retired::is_left_behind(daemon);
-    if is_clean && is_left_behind {
+    if are_services_stopped && is_left_behind {
         retired::serve_status_only(daemon, &daemon.parts.heartbeats).await;
     }
     daemon.shutdown_token().cancel();
-    // Let pending answers finish. Then remove the socket, so that no client connects to a dead daemon.
+    // Give open requests time to finish. Then remove the socket, so that no client connects to a dead daemon.
     tokio::time::sleep(SHUTDOWN_GRACE).await;
     daemon.log().shutdown().await;
     let _ = std::fs::remove_file(socket);
-    if is_clean && daemon.is_leaving_permanently() {
+    if are_services_stopped && daemon.is_leaving_permanently() {
         let archive_dir = setup::archive_data_dir(data_dir, clock::wall_ms())?;
         tracing::info!(folder = %archive_dir.display(), "this node left for good; what it knew is kept there, and may be deleted");
     }
-    tracing::info!(clean = is_clean, "ended");
-    // A node that was left behind did not leave on request. Its daemon must be started again, and then reports its
-    // condition again.
-    Ok(if is_clean && !is_left_behind { DaemonExit::Left } else { DaemonExit::Terminated })
+    tracing::info!(clean = are_services_stopped, "ended");
+    // A node that `hafen recover` has excluded did not leave on request. Report `Terminated`, so that its daemon is
+    // started again and keeps showing the exclusion in `hafen status`.
+    Ok(if are_services_stopped && !is_left_behind { DaemonExit::Left } else { DaemonExit::Terminated })
 }
 
-/// The directory for data that does not survive a reboot. A daemon with a custom data directory has its own.
+/// The directory for runtime data. It is `/run/hafen` by default, and a subdirectory of the data directory if that is
+/// not the default one.
 fn run_dir(data_dir: &Path) -> PathBuf {
-    let is_default = data_dir == Path::new("/var/lib/hafen");
-    if is_default { "/run/hafen".into() } else { data_dir.join(permissions::RUN_DIR) }
+    let is_default_data_dir = data_dir == Path::new("/var/lib/hafen");
+    if is_default_data_dir { "/run/hafen".into() } else { data_dir.join(permissions::RUN_DIR) }
 }
 
 /// The public key for which this node's secrets are encrypted. Nodes that need no secrets have no key.
@@ -298,7 +302,7 @@ async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::Event>, sh
         _ = sigint.recv() => {}
         () = shutdown.cancelled() => return,
     }
-    // The core announces the restart first, so that the cluster does not take it for a failure.
+    // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
     if events.send(reconcile::Event::Restart).is_ok() {
         tokio::select! {
             () = tokio::time::sleep(RESTART_TIMEOUT) => {}

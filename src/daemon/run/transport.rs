@@ -8,9 +8,10 @@ use hyper::body::Bytes;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// A peer's statement that the cluster continues without this node.
+/// A peer's response that a `hafen recover` has excluded this node from the cluster.
 #[derive(Debug, Clone)]
 pub(crate) struct LeftBehindNotice {
+    /// The generation (the count of recoveries) in which the cluster continues.
     pub generation: u64,
     /// The peer's message, for `status`.
     pub message: String,
@@ -19,9 +20,11 @@ pub(crate) struct LeftBehindNotice {
 #[derive(Clone)]
 pub(crate) struct PeerTransport {
     pub peers: PeerClients,
-    /// The number of this machine, which every request carries.
+    /// Distinguishes this machine from earlier machines with the same node name. Every request carries it, so that
+    /// peers can reject a machine that was replaced.
     machine_number: u64,
-    /// The notice with the newest generation that any peer has sent.
+    /// Publishes a peer's response that `hafen recover` has excluded this node. It holds the response with the highest
+    /// generation.
     pub left_behind: watch::Sender<Option<LeftBehindNotice>>,
 }
 
@@ -40,7 +43,7 @@ impl PeerTransport {
         });
     }
 
-    /// Converts the error of a request into what the log needs to know.
+    /// Converts a network error into the [`TransportError`] that the Raft log expects.
     fn classify_error(&self, error: NetError) -> TransportError {
         if let NetError::NotSent { .. } = error {
             return TransportError::NotSent(error.to_string());
@@ -66,7 +69,8 @@ impl Transport for PeerTransport {
         body: Bytes,
         timeout: Duration,
     ) -> Result<Bytes, TransportError> {
-        // Raft's own requests may arrive twice. A forwarded proposal must not, because it would create two log entries.
+        // Raft's own requests are idempotent, so they may be retried. A forwarded proposal must not be retried, because
+        // it could create two log entries.
         let retry = match kind {
             RpcKind::Append | RpcKind::Vote | RpcKind::Snapshot | RpcKind::FloorQuery | RpcKind::Reverted => {
                 RequestRetry::Idempotent

@@ -34,15 +34,17 @@ impl AuthBackend for Daemon {
         let fingerprint = self.parts.identity.ca_fingerprint().map_err(ApiError::internal)?;
         let (token, record) =
             token::create(addresses, fingerprint, token_role(&role), expires_ms).map_err(ApiError::internal)?;
-        let text = token.to_text().map_err(ApiError::internal)?;
-        let stored = StoredToken { secret_hash: record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
-        self.commit(vec![Command::PutToken { id: record.id.0, token: stored }]).await?;
+        let token_text = token.to_text().map_err(ApiError::internal)?;
+        let stored_token =
+            StoredToken { secret_hash: record.secret_hash, role, expires_ms, by: caller.name, used_by: None };
+        self.commit(vec![Command::PutToken { id: record.id.0, token: stored_token }]).await?;
         Ok(TokenView {
             api_version: Default::default(),
             kind: Default::default(),
-            token: text,
+            token: token_text,
             role: request.role,
-            // People read this time by their own clocks, so use the wall clock here.
+            // The user compares this expiry time with a local clock, so use the wall clock instead of the cluster-wide
+            // time.
             expires_ms: self.wall_ms().saturating_add(ttl_ms),
         })
     }
@@ -50,15 +52,15 @@ impl AuthBackend for Daemon {
     async fn authenticate_bearer(&self, text: &str) -> Result<Caller, AuthError> {
         let token: JoinToken = text.parse().map_err(|_| AuthError::Malformed)?;
         let state = self.state();
-        let stored = state.tokens.get(&token.id.0).ok_or(TokenError::Unknown)?;
-        let record = token_record(token.id, stored);
+        let stored_token = state.tokens.get(&token.id.0).ok_or(TokenError::Unknown)?;
+        let record = token_record(token.id, stored_token);
         token::check(Some(&record), &token.secret, record.role, self.agreed_ms())?;
         let access = match record.role {
             TokenRole::Node => return Err(AuthError::JoinOnly),
             TokenRole::Viewer => Access::Viewer,
             TokenRole::Operator => Access::Operator,
         };
-        Ok(Caller { name: format!("token of {}", stored.by), access })
+        Ok(Caller { name: format!("token of {}", stored_token.by), access })
     }
 
     async fn join(&self, request: Vec<u8>) -> Result<Vec<u8>, ApiError> {
@@ -98,25 +100,25 @@ impl AuthBackend for Daemon {
 /// Checks that the token of a request lets this machine join.
 fn check_join_token(daemon: &Daemon, request: &JoinRequest) -> Result<(), TokenError> {
     let state = daemon.state();
-    let stored = state.tokens.get(&request.token.0).ok_or(TokenError::Unknown)?;
-    let mut record = token_record(request.token, stored);
-    record.used = stored.used_by.is_some() && !members::may_reuse_token(&state, stored, &request.name);
+    let stored_token = state.tokens.get(&request.token.0).ok_or(TokenError::Unknown)?;
+    let mut record = token_record(request.token, stored_token);
+    record.used = stored_token.used_by.is_some() && !members::may_reuse_token(&state, stored_token, &request.name);
     token::check(Some(&record), &request.secret, TokenRole::Node, daemon.agreed_ms())
 }
 
 /// The addresses of all members. This node is always the first.
 fn member_addresses(daemon: &Daemon) -> Vec<PeerAddr> {
-    // No node has the empty name, so none is left out.
+    // `peer_addresses` leaves out the node that it is given. Pass an empty name, so that it returns all members.
     let mut members = members::peer_addresses(&daemon.state(), &NodeId::default(), &daemon.node_config().renumbered);
     let mut addresses = vec![members.remove(&daemon.node()).unwrap_or_else(|| daemon.own_address())];
     addresses.extend(members.into_values());
     addresses
 }
 
-/// Converts a token of the state for [`token::check`]. It counts as unused.
-fn token_record(id: TokenId, stored: &StoredToken) -> TokenRecord {
-    let role = token_role(&stored.role);
-    TokenRecord { id, secret_hash: stored.secret_hash, role, expires_ms: stored.expires_ms, used: false }
+/// Converts a token from the cluster state into the record that [`token::check`] takes. The record is marked as unused.
+fn token_record(id: TokenId, stored_token: &StoredToken) -> TokenRecord {
+    let role = token_role(&stored_token.role);
+    TokenRecord { id, secret_hash: stored_token.secret_hash, role, expires_ms: stored_token.expires_ms, used: false }
 }
 
 fn token_role(role: &StoredTokenRole) -> TokenRole {

@@ -41,7 +41,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 use tokio_util::sync::CancellationToken;
 
-/// How long to wait for the fencing devices. The client waits a little longer.
+/// How long a check of the fencing devices waits for their responses. The client's timeout is a little longer.
 const FENCE_CHECK_TIMEOUT: Duration = Duration::from_secs(50);
 
 type BackendResult<T> = Result<T, ApiError>;
@@ -78,8 +78,8 @@ impl ClusterBackend for Daemon {
 
     fn leadership(&self) -> Leadership {
         let mut leadership = self.log().leadership();
-        // Raft alone would still name a leader that it can no longer hear, or this node itself after all others stopped
-        // following it.
+        // Raft may still report a leader that this node can no longer reach. It may also report this node as the leader
+        // after all followers are gone.
         if self.is_isolated() || self.parts.core_status.borrow().is_leaderless {
             leadership.leader = None;
         }
@@ -118,11 +118,11 @@ impl StatusBackend for Daemon {
         let mut links = Vec::new();
         for (node, address) in self.peers().addresses() {
             let Some(contact) = contacts.peers.get(&node) else { continue };
-            for (number, (link, address)) in contact.links.iter().zip(&address.addresses).enumerate() {
+            for (link_number, (link, address)) in contact.links.iter().zip(&address.addresses).enumerate() {
                 let age_ms = link.last_heard.map(|heard_at| contacts.as_of.saturating_sub(heard_at).as_millis() as u64);
                 links.push(LinkView {
                     node: node.to_string(),
-                    link: number as u32,
+                    link: link_number as u32,
                     address: address.to_string(),
                     up: link.state == net::LinkState::Up,
                     last_heard_ms: age_ms,
@@ -210,35 +210,36 @@ impl OperateBackend for Daemon {
     }
 
     async fn fence(&self, request: FenceRequest, caller: Caller) -> BackendResult<FenceView> {
-        let prepared = fencing::prepare(&self.log().state(), &request, &caller.name)?;
-        if !prepared.commands.is_empty() {
-            self.commit(prepared.commands).await?;
+        let prepared_fence = fencing::prepare(&self.log().state(), &request, &caller.name)?;
+        if !prepared_fence.commands.is_empty() {
+            self.commit(prepared_fence.commands).await?;
         }
         Ok(FenceView {
             api_version: Default::default(),
             kind: Default::default(),
-            attempt: prepared.attempt,
-            summary: prepared.summary,
+            attempt: prepared_fence.attempt,
+            summary: prepared_fence.summary,
         })
     }
 
     async fn fence_check(&self, request: FenceCheckRequest) -> BackendResult<FenceCheckView> {
         let this_node = self.node();
         let since_ms = self.wall_ms();
-        let collect = |answers: &reconcile::DeviceAnswers| {
+        let collect_device_answers = |answers: &reconcile::DeviceAnswers| {
             fence_check::collect_answers(&self.log().state(), &this_node, &request, answers, since_ms)
         };
         // Refuse an invalid request before any device is queried.
-        collect(&reconcile::DeviceAnswers::new())?;
+        collect_device_answers(&reconcile::DeviceAnswers::new())?;
         let node = request.node.as_deref().map(NodeId::new);
         let _ = self.parts.events.send(reconcile::Event::CheckDevicesNow { node });
         let mut core_status = self.parts.core_status.clone();
-        let all_answered =
-            core_status.wait_for(|status| collect(&status.device_answers).is_ok_and(|progress| !progress.is_pending));
-        // What has not answered in time stays unknown.
+        let all_answered = core_status.wait_for(|status| {
+            collect_device_answers(&status.device_answers).is_ok_and(|progress| !progress.is_pending)
+        });
+        // Devices that do not respond before the timeout are reported as unknown.
         let _ = tokio::time::timeout(FENCE_CHECK_TIMEOUT, all_answered).await;
         let answers = self.parts.core_status.borrow().device_answers.clone();
-        let devices = collect(&answers)?.devices;
+        let devices = collect_device_answers(&answers)?.devices;
         Ok(FenceCheckView {
             api_version: Default::default(),
             kind: Default::default(),
@@ -321,8 +322,8 @@ impl LocalBackend for Daemon {
             ShutdownKind::Stop => {}
             ShutdownKind::Leave => {
                 let state = self.log().state();
-                let is_listed = state.nodes.get(&self.node_config().name).is_some_and(|node| node.listed);
-                if is_listed {
+                let has_node_document = state.nodes.get(&self.node_config().name).is_some_and(|node| node.listed);
+                if has_node_document {
                     let message = format!("git still has a Node document for {}", self.node_config().name);
                     return Err(ApiError::new(ErrorCode::Unsafe, message).hint("remove the document first, and push"));
                 }

@@ -1,23 +1,23 @@
-//! Caches what is slow to get from git: the commits behind lines, and checked signatures.
+//! Caches the results of slow git operations: `git blame` and the verification of signatures.
 
 use hafen_api::types::SignatureView;
 use hafen_model::{Digest, Revision};
 use hafen_source::CommitInfo;
 use std::collections::BTreeMap;
 
-/// How many signatures are remembered: twice as many as one answer can name. Each needs some hundred bytes.
+/// The maximum number of cached signatures. It is twice the number of commits that `hafen history` can return. Each
+/// entry needs a few hundred bytes.
 const MAX_SIGNATURES: usize = 1_000;
 
-/// The last change of each line, for the revision of the last question. Within one revision these facts never change,
-/// so they can be cached.
+/// Cached results of `git blame` for one revision, the one that was queried last.
 #[derive(Default)]
 pub(crate) struct BlameCache {
     pub revision: Option<Revision>,
-    /// By file and line. None if the search found no commit.
+    /// The commit that last changed each line, by file name and line number. `None` if `git blame` found no commit.
     pub lines: BTreeMap<(String, u32), Option<CommitInfo>>,
 }
 
-/// The signatures, checked by the rules of one spec.
+/// Cached results of verifying commit signatures. They are valid only for the signature rules of one spec.
 #[derive(Debug, Default)]
 pub(crate) struct SignatureCache {
     spec: Option<Digest>,
@@ -25,7 +25,7 @@ pub(crate) struct SignatureCache {
 }
 
 impl SignatureCache {
-    /// The spec whose rules the signatures were checked by.
+    /// The digest of the spec whose signature rules were used for the cached results.
     pub fn spec(&self) -> Option<Digest> {
         self.spec
     }
@@ -34,11 +34,11 @@ impl SignatureCache {
         self.by_revision.get(revision).cloned()
     }
 
-    pub fn insert_all(&mut self, spec: Digest, verified: BTreeMap<Revision, SignatureView>) {
-        if self.spec != Some(spec) || self.by_revision.len() + verified.len() > MAX_SIGNATURES {
+    pub fn insert_all(&mut self, spec: Digest, verified_signatures: BTreeMap<Revision, SignatureView>) {
+        if self.spec != Some(spec) || self.by_revision.len() + verified_signatures.len() > MAX_SIGNATURES {
             self.by_revision.clear();
         }
         self.spec = Some(spec);
-        self.by_revision.extend(verified);
+        self.by_revision.extend(verified_signatures);
     }
 }

@@ -1,6 +1,6 @@
-//! Notifies open pages and streams when the status may have changed.
+//! Notifies open web console pages and API streams when the status may have changed.
 //!
-//! An idle cluster costs one comparison per second, however many of them are open.
+//! On an idle cluster this costs one comparison per second, regardless of the number of subscribers.
 
 use crate::shared::Daemon;
 use hafen_api::transport::backend::{ClusterBackend, StatusBackend};
@@ -12,9 +12,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Links and conditions change without a signal, so they must be polled.
+/// How often to poll the network links and the status messages, because nothing signals their changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Entries that follow each other within this time count as one change.
+/// Changes within this time are combined into one notification.
 const DEBOUNCE: Duration = Duration::from_millis(25);
 
 /// The inputs of the status, in a form that is cheap to read and to compare.
@@ -23,7 +23,8 @@ struct StatusInputs {
     links_up: Vec<bool>,
     event_index: LogIndex,
     state_index: LogIndex,
-    /// The core allocates a new graph whenever it publishes, so the address stands for the content.
+    /// The memory address of the action graph. The event loop allocates a new graph whenever it publishes one, so
+    /// comparing addresses is enough to detect a change.
     graph_address: usize,
     leader: Option<NodeId>,
     conditions: Vec<String>,
@@ -45,7 +46,7 @@ impl StatusInputs {
 }
 
 /// Invalidates the cached status whenever its inputs change, until the daemon ends.
-pub(crate) async fn count_status_changes(daemon: Arc<Daemon>) {
+pub(crate) async fn invalidate_status_on_change(daemon: Arc<Daemon>) {
     let mut states = daemon.log().watch_state();
     let mut core_status = daemon.parts.core_status.clone();
     let mut previous_inputs = None;
@@ -58,7 +59,7 @@ pub(crate) async fn count_status_changes(daemon: Arc<Daemon>) {
         }
         tokio::time::sleep(DEBOUNCE).await;
         if !daemon.api_cache.has_subscribers() {
-            // An invalidation wakes nobody now, so it is cheaper than the comparison.
+            // Without subscribers, invalidating the cache is cheaper than checking whether the status has changed.
             daemon.api_cache.invalidate();
             previous_inputs = None;
             continue;

@@ -30,16 +30,16 @@ use tokio::net::unix::pipe;
 
 pub(crate) const OPEN_ROUTE: &str = "/node/guests/{guest}/console/{screen}";
 pub(crate) const KEYS_ROUTE: &str = "/node/consoles/{id}";
-/// How long a host may take to open a console, and a guest to take its input.
+/// The timeout for opening a guest's console on another node, and for sending input to a console.
 const CONSOLE_TIMEOUT: Duration = Duration::from_secs(15);
 
 type ConsoleInput = Arc<tokio::sync::Mutex<Box<dyn AsyncWrite + Send + Unpin>>>;
 
-/// The inputs of the consoles that are open on this host.
+/// The input streams of the guest consoles that are open on this node, by console id.
 #[derive(Clone, Default)]
 pub(crate) struct OpenConsoles(Arc<Mutex<BTreeMap<String, ConsoleInput>>>);
 
-/// Both directions of a console.
+/// The input and output streams of a guest's console.
 struct ConsoleStreams {
     output: Box<dyn AsyncRead + Send + Unpin>,
     input: Box<dyn AsyncWrite + Send + Unpin>,
@@ -50,7 +50,7 @@ struct ConsoleStreams {
 struct ConsoleGuard {
     consoles: OpenConsoles,
     id: String,
-    /// Two readers of one terminal would each get a part of its output.
+    /// Keeps the serial terminal locked, because two readers would each get only a part of its output.
     _terminal_lock: Option<Flock<File>>,
 }
 
@@ -60,7 +60,7 @@ impl Drop for ConsoleGuard {
     }
 }
 
-/// Passes on the message with which the host of a guest has refused a request.
+/// Converts a failed request to the guest's host into an API error, and keeps the host's error message.
 fn host_refusal(error: NetError) -> ApiError {
     match error {
         NetError::Status { body, .. } => ApiError::refused(String::from_utf8_lossy(&body)),
@@ -68,8 +68,8 @@ fn host_refusal(error: NetError) -> ApiError {
     }
 }
 
-/// Opens a console on the host of the guest. A console may give root access to the guest, so the log records who opens
-/// it first.
+/// Opens a guest's console on the node that runs the guest. A console may give root access to the guest, so the user's
+/// name is committed to the log before the console is opened.
 pub(crate) async fn open_console(
     daemon: &Daemon,
     guest: ResourceId,
@@ -108,7 +108,7 @@ pub(crate) async fn open_local_console(
     let id = ConsoleId { secret: &secret.to_string(), node: daemon.node_config().name.as_str() }.to_string();
     lock(&daemon.consoles.0).insert(id.clone(), Arc::new(tokio::sync::Mutex::new(input)));
     let guard = ConsoleGuard { consoles: daemon.consoles.clone(), id: id.clone(), _terminal_lock: terminal_lock };
-    // Reading a terminal fails once its guest has gone. That is the normal end of the stream.
+    // Reading from the terminal fails after the guest has stopped. Treat that as the normal end of the stream.
     let output = tokio_util::io::ReaderStream::new(output).take_while(move |chunk| {
         let _keep_alive = &guard;
         std::future::ready(chunk.is_ok())
@@ -128,9 +128,9 @@ fn open_serial_line(guest: &ResourceId, path: &Path) -> Result<ConsoleStreams, A
             "somebody else has the serial line of {guest}; `hafen events` says who"
         )));
     };
-    let mut modes = termios::tcgetattr(&*terminal).map_err(ApiError::refused)?;
-    termios::cfmakeraw(&mut modes);
-    termios::tcsetattr(&*terminal, termios::SetArg::TCSANOW, &modes).map_err(ApiError::refused)?;
+    let mut terminal_settings = termios::tcgetattr(&*terminal).map_err(ApiError::refused)?;
+    termios::cfmakeraw(&mut terminal_settings);
+    termios::tcsetattr(&*terminal, termios::SetArg::TCSANOW, &terminal_settings).map_err(ApiError::refused)?;
     let output = pipe::Receiver::from_file_unchecked(open_terminal(path)?).map_err(ApiError::refused)?;
     let input = pipe::Sender::from_file_unchecked(open_terminal(path)?).map_err(ApiError::refused)?;
     Ok(ConsoleStreams { output: Box::new(output), input: Box::new(input), terminal_lock: Some(terminal) })
@@ -141,7 +141,7 @@ fn open_terminal(path: &Path) -> Result<File, ApiError> {
     OpenOptions::new().read(true).write(true).custom_flags(flags.bits()).open(path).map_err(ApiError::refused)
 }
 
-/// Sends input to an open console. Its id ends with the name of the node that has it.
+/// Sends keyboard input to an open console. The console's id ends with the name of the node on which it is open.
 pub(crate) async fn send_keys(daemon: &Daemon, id: &str, keys: Bytes) -> Result<(), ApiError> {
     let ConsoleId { node, .. } = ConsoleId::parse(id).ok_or_else(closed_error)?;
     if node != daemon.node_config().name.as_str() {

@@ -21,10 +21,11 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 pub(crate) const GUEST_QUERY_ROUTE: &str = "/node/guests/ask";
-/// The target of a migration must ask libvirt and DRBD before it answers. If copying a CD-ROM image takes longer, the
-/// next try finds the image there.
+/// The timeout of a request to another node about a guest. It is long, because the destination of a migration must
+/// query libvirt and DRBD first. If copying a CD-ROM image takes even longer, the next attempt finds the image already
+/// there.
 const GUEST_QUERY_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long this node may take to apply an entry that the leader has applied.
+/// How long to wait until this node has applied a log entry that the leader has already applied.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Serialize, Deserialize)]
@@ -111,7 +112,7 @@ pub(crate) async fn fence_peer(daemon: &Daemon, disk: DiskId) -> ShimView {
 }
 
 /// Takes down the DRBD replicas on this node after it has left the cluster.
-pub(crate) async fn take_down_replicas(daemon: &Daemon) {
+pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
     let state = daemon.log().state();
     let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();

@@ -1,6 +1,7 @@
 //! Stores this node's [`History`] in `DATA_DIR/past.jsonl`: the id of the cluster, and then one delta per line.
 //!
-//! No decision depends on the file. So it is not synced, a damaged line is skipped, and it is rewritten after an error.
+//! The file is only informational. So it is written without fsync, a damaged line is skipped, and the whole file is
+//! rewritten after a write error.
 
 use crate::shared::Daemon;
 use hafen_api::report::history::{History, HistoryDelta};
@@ -14,13 +15,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 const FILE_NAME: &str = "past.jsonl";
-/// Entries that follow each other within this time become one delta.
+/// Log entries within this time are combined into one line of the history file.
 const DEBOUNCE: Duration = Duration::from_millis(250);
 
 struct HistoryFile {
     daemon: Arc<Daemon>,
     path: PathBuf,
-    /// The number of deltas in the file. None: the file must be rewritten.
+    /// The number of history records (deltas) in the file. `None` if the file must be rewritten completely.
     line_count: Option<usize>,
 }
 
@@ -84,7 +85,8 @@ impl HistoryFile {
     fn write(&self) -> io::Result<usize> {
         let history = self.daemon.event_store.history();
         let delta_count = history.deltas().len();
-        // Both branches release the lock before they write, so that a slow disk delays no request.
+        // Both branches release the lock on the history before they write, so that a slow disk does not delay API
+        // requests.
         if let Some(line_count) = self.line_count
             && line_count < 2 * delta_count
         {

@@ -1,7 +1,7 @@
 //! Keeps what agents printed on this node, for `hafen output`.
 //!
-//! The output may contain more than everybody should see, so it stays out of the log. Another node gets it only when an
-//! operator asks.
+//! The output may contain sensitive data, so it is not written to the Raft log. It is sent to another node only when an
+//! operator requests it there.
 
 use crate::shared::{Daemon, lock};
 use hafen_api::types::OutputView;
@@ -15,13 +15,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 pub(crate) const OUTPUT_ROUTE: &str = "/node/output/{instance}";
-/// A page waits for the answer, and the node that failed may be dead.
+/// The timeout for fetching agent output from another node. It is short, because a user is waiting and the other node
+/// may be dead.
 const REQUEST_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(500);
-/// For how many instances the last output is kept.
+/// The maximum number of instances whose last agent output is stored.
 const MAX_OUTPUTS: usize = 2_000;
 
-/// The most relevant output of each instance's agent on this node, without secrets. That is the output of the last
-/// failure until the instance runs again, and otherwise that of the last action.
+/// The most relevant agent output of each instance on this node, with secrets removed. This is the output of the last
+/// action. After a failure, the failed action's output is retained until the instance runs again.
 #[derive(Clone, Default)]
 pub(crate) struct AgentOutputs(Arc<Mutex<BTreeMap<InstanceId, LastAgentRun>>>);
 
@@ -35,33 +36,34 @@ pub(crate) struct LastAgentRun {
 impl LastAgentRun {
     fn has_failed(&self) -> bool {
         match self.request.kind {
-            // Every result of a probe is valid.
+            // A probe only finds out the state of a service, so none of its results is a failure.
             ActionKind::Probe => false,
             kind => !self.outcome.succeeded(kind),
         }
     }
 
     fn warning(&self) -> Option<String> {
-        let is_check = matches!(self.request.kind, ActionKind::Monitor | ActionKind::Probe);
+        let is_monitor_or_probe = matches!(self.request.kind, ActionKind::Monitor | ActionKind::Probe);
         let is_systemd_unit = matches!(self.request.definition.resource.agent, AgentRef::Systemd { .. });
         let text = self.outcome.output.trim();
         let is_warning =
-            is_check && is_systemd_unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
+            is_monitor_or_probe && is_systemd_unit && self.outcome.status == ExecStatus::Exited(0) && !text.is_empty();
         if !is_warning {
             return None;
         }
         Some(format!("{}: {}", self.request.instance, compat::with_node_name(text, &self.request.node)))
     }
 
-    /// Whether this failure is still of interest after the next action. A stop and a probe follow each failure.
-    fn outlasts(&self, next: &Self) -> bool {
+    /// Whether this run is a failure whose output should be retained instead of the output of `next`. Every failure is
+    /// followed by a stop and a probe, whose output would otherwise replace it.
+    fn is_more_relevant_than(&self, next: &Self) -> bool {
         self.has_failed() && !next.has_failed() && matches!(next.request.kind, ActionKind::Stop | ActionKind::Probe)
     }
 }
 
 impl AgentOutputs {
-    /// The output to show for a name. For a group or a clone, this is the output of the member that failed last, or
-    /// else ran last, together with the names of the other members.
+    /// The last agent run of an instance. For a group or a clone, returns the run of the member that failed last, or
+    /// else ran last, and also the names of the other members.
     pub fn find(&self, name: &InstanceId, members: &[&ResourceId]) -> Option<(LastAgentRun, Vec<InstanceId>)> {
         let runs = lock(&self.0);
         if let Some(run) = runs.get(name) {
@@ -71,31 +73,32 @@ impl AgentOutputs {
             return None;
         }
         let member_runs = runs.values().filter(|run| members.contains(&&run.request.instance.resource));
-        let selected = member_runs.clone().max_by_key(|run| (run.has_failed(), run.at_ms))?;
-        let names = member_runs.map(|run| &run.request.instance).filter(|other| **other != selected.request.instance);
-        Some((selected.clone(), names.cloned().collect()))
+        let selected_run = member_runs.clone().max_by_key(|run| (run.has_failed(), run.at_ms))?;
+        let names =
+            member_runs.map(|run| &run.request.instance).filter(|other| **other != selected_run.request.instance);
+        Some((selected_run.clone(), names.cloned().collect()))
     }
 
-    /// Warnings about running systemd units. A successful monitor of a unit has no other output.
+    /// The warnings that successful monitors of systemd units have printed. Such a monitor prints nothing but warnings.
     pub fn warnings(&self) -> Vec<String> {
         let runs = lock(&self.0);
         runs.values().filter_map(LastAgentRun::warning).collect()
     }
 
-    /// Stores the result of an action, unless an earlier failure matters more.
+    /// Stores the output of an agent action. A stop or a probe that succeeds does not replace the output of a failure.
     pub fn record(&self, request: AgentRequest, outcome: &AgentOutcome) {
         let mut runs = lock(&self.0);
         if runs.len() >= MAX_OUTPUTS && !runs.contains_key(&request.instance) {
             return;
         }
         let run = LastAgentRun { request, outcome: outcome.clone(), at_ms: hafen_net::clock::wall_ms() };
-        if !runs.get(&run.request.instance).is_some_and(|last| last.outlasts(&run)) {
+        if !runs.get(&run.request.instance).is_some_and(|last| last.is_more_relevant_than(&run)) {
             runs.insert(run.request.instance.clone(), run);
         }
     }
 }
 
-/// The output of an agent on this node.
+/// The last output of an instance's agent on this node.
 pub(crate) fn local_output(daemon: &Daemon, instance: InstanceId) -> Result<OutputView, ApiError> {
     let state = daemon.log().state();
     let members = match state.spec() {
@@ -141,7 +144,7 @@ pub(crate) async fn remote_output(
     result.map_err(|message| ApiError::new(ErrorCode::NoSuchObject, message))
 }
 
-/// The error if this node has no output. It names another node that may have some.
+/// The error for an instance whose agent has no output on this node. Its hint names another node that may have output.
 pub(crate) fn no_output_error(
     state: &State,
     name: &InstanceId,
@@ -156,9 +159,9 @@ pub(crate) fn no_output_error(
             Some(_) => key.instance == *name,
             None => members.contains(&&key.instance.resource),
         });
-    let last = remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
+    let latest_record = remote_records.max_by_key(|(_, record)| (record.fail_count > 0, record.at_ms));
     let message = format!("no agent of `{name}` ran on {this_node} since its daemon started");
-    ApiError::new(ErrorCode::NoSuchObject, message).hint(match last {
+    ApiError::new(ErrorCode::NoSuchObject, message).hint(match latest_record {
         Some((key, _)) => format!("`hafen output {}` on {} may have it", key.instance, key.node),
         None => "`hafen status` shows on which node it runs".to_owned(),
     })

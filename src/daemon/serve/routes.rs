@@ -1,4 +1,5 @@
-//! The routes for other nodes: Raft and git objects. Only members may use them.
+//! The HTTP routes that other nodes call, for example for Raft and git objects. Only members of the cluster may use
+//! them.
 
 use super::{consoles, guests, outputs};
 use crate::compat;
@@ -22,7 +23,7 @@ use hafen_state::port::Log;
 use serde::Deserialize;
 use std::sync::Arc;
 
-/// The largest text about the state of `source.url`.
+/// The size limit for the leader's status message about `source.url`.
 const MAX_CONDITION_BYTES: usize = 64 * 1024;
 
 pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
@@ -42,7 +43,8 @@ pub(crate) fn node_routes(daemon: Arc<Daemon>) -> Router {
         .route(outputs::OUTPUT_ROUTE, get(serve_output))
         .route("/node/source/hint", post(receive_hint))
         .route("/node/source/condition", post(receive_condition.layer(DefaultBodyLimit::max(MAX_CONDITION_BYTES))))
-        // Check the certificate before any body is read, so that strangers cannot fill the memory.
+        // Check the client certificate before any request body is read, so that unauthenticated clients cannot exhaust
+        // the memory.
         .layer(middleware::from_fn_with_state(daemon.clone(), require_member))
         .with_state(daemon)
 }
@@ -65,14 +67,15 @@ async fn require_member(State(daemon): State<Arc<Daemon>>, request: Request, nex
 /// Whether the certificate belongs to a member. While this node knows no members yet, it accepts every certificate of
 /// the cluster. Otherwise it could never learn the members.
 fn is_member(daemon: &Daemon, certificate: &PeerCert) -> bool {
-    let Some(names) = &certificate.0 else { return false };
+    let Some(certificate_names) = &certificate.0 else { return false };
     let state = daemon.log().state();
-    state.admitted.is_empty() || state.admitted.keys().any(|node| belongs_to(names, node))
+    state.admitted.is_empty() || state.admitted.keys().any(|node| belongs_to(certificate_names, node))
 }
 
 #[derive(Deserialize)]
 struct RaftRpcQuery {
-    /// The number of the machine that sends. Machines that joined with an earlier release send none.
+    /// Distinguishes the sending machine from earlier machines with the same node name. Machines that joined with an
+    /// earlier release omit it.
     #[serde(default)]
     machine: u64,
 }
@@ -84,8 +87,8 @@ async fn handle_raft_rpc(
     request: Request,
 ) -> Response {
     let generation = daemon.log().identity().generation;
-    if let Some(PeerCert(Some(names))) = request.extensions().get::<PeerCert>()
-        && let Some(node) = replaced_node(&daemon.log().state(), names, query.machine)
+    if let Some(PeerCert(Some(certificate_names))) = request.extensions().get::<PeerCert>()
+        && let Some(node) = replaced_node(&daemon.log().state(), certificate_names, query.machine)
     {
         return (StatusCode::GONE, compat::replaced_body(&node)).into_response();
     }
@@ -99,7 +102,8 @@ async fn handle_raft_rpc(
     };
     match daemon.log().handle(kind, body).await {
         Ok(response) => response.into_response(),
-        // A member of this cluster uses another generation. The older generation is the one that was left behind.
+        // The sender belongs to this cluster, but its log has another generation. So a `hafen recover` has excluded the
+        // node with the older generation.
         Err(RaftRequestError::ForeignCluster) if generation > 0 => left_behind_response(generation),
         Err(RaftRequestError::LeftBehind { generation }) => {
             (StatusCode::SERVICE_UNAVAILABLE, compat::short_left_behind_body(generation)).into_response()
@@ -108,18 +112,18 @@ async fn handle_raft_rpc(
     }
 }
 
-/// The node that a certificate names, if a newer machine than the sender has joined under that name. A member that has
-/// not applied that join yet returns None, and answers as usual.
-fn replaced_node(state: &hafen_state::State, names: &[String], machine: u64) -> Option<NodeId> {
+/// Returns the sender's node name if the sender was replaced, that is, a newer machine has joined under that name.
+/// Returns `None` otherwise, also if this node has not applied the new machine's join yet.
+fn replaced_node(state: &hafen_state::State, certificate_names: &[String], machine: u64) -> Option<NodeId> {
     let (name, _) = state
         .nodes
         .iter()
-        .find(|(name, node)| node.incarnation.boot.machine_number() > machine && belongs_to(names, name))?;
+        .find(|(name, node)| node.incarnation.boot.machine_number() > machine && belongs_to(certificate_names, name))?;
     Some(name.clone())
 }
 
-/// The answer to a node of an earlier generation. It has a certificate of this cluster, but no other node follows its
-/// log any more.
+/// The response to a node that `hafen recover` has excluded. The node still has a valid certificate, but its log
+/// belongs to an earlier generation.
 fn left_behind_response(generation: u64) -> Response {
     (StatusCode::GONE, compat::left_behind_body(generation)).into_response()
 }
@@ -130,10 +134,10 @@ struct PackQuery {
     /// Comma-separated revisions that the other node already has.
     #[serde(default)]
     have: String,
-    /// The pack of which the other node has `from` bytes.
+    /// The id of a packfile whose download the other node wants to resume.
     #[serde(default)]
     pack: String,
-    /// Absent in release 0.1, which takes only whole packs.
+    /// The byte offset at which to resume the download. Release 0.1 omits it, and accepts only whole packfiles.
     from: Option<u64>,
 }
 
@@ -156,8 +160,8 @@ async fn receive_pack(State(daemon): State<Arc<Daemon>>, Query(query): Query<Pac
     }
 }
 
-/// Handles a hint from another node that `source.url` has changed. Only the leader fetches, so that hints do not go in
-/// circles.
+/// Handles another node's notification that the repository at `source.url` has changed. A node that is not the leader
+/// ignores it, so that notifications are not forwarded in a loop.
 async fn receive_hint(State(daemon): State<Arc<Daemon>>) -> Response {
     if daemon.log().leadership().is_self {
         daemon.request_fetch();
@@ -165,7 +169,7 @@ async fn receive_hint(State(daemon): State<Arc<Daemon>>) -> Response {
     StatusCode::NO_CONTENT.into_response()
 }
 
-/// Handles the leader's message about a problem with `source.url`, or about its end.
+/// Sets or clears the status message about a problem with `source.url`, as the leader requests.
 async fn receive_condition(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     let Ok(condition) = serde_json::from_slice::<Option<String>>(&body) else {
         return (StatusCode::BAD_REQUEST, "not a condition").into_response();
@@ -191,8 +195,9 @@ async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> R
 }
 
 async fn open_console(State(daemon): State<Arc<Daemon>>, Path((guest, screen)): Path<(String, bool)>) -> Response {
-    let opened = consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(screen)).await;
-    opened.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
+    let opened_console =
+        consoles::open_local_console(&daemon, &guest.into(), GuestConsoleKind::from_screen_flag(screen)).await;
+    opened_console.map_err(|error| (StatusCode::CONFLICT, error.message)).into_response()
 }
 
 async fn receive_keys(State(daemon): State<Arc<Daemon>>, Path(id): Path<String>, keys: Bytes) -> Response {

@@ -1,4 +1,4 @@
-//! Answers the calls that agents make with Pacemaker's tools.
+//! Implements the Pacemaker tools that OCF agents call, such as `crm_attribute` and `attrd_updater`.
 
 use crate::run::transport::PeerTransport;
 use crate::shared::{Daemon, lock};
@@ -15,10 +15,11 @@ use hafen_state::{
 };
 use std::time::Duration;
 
-/// How long a call waits until this node has applied its change. That usually takes milliseconds.
+/// How long a tool call that changes the state waits until this node has applied the change. That usually takes
+/// milliseconds.
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Why a call has failed. The agent reads the message on its standard error.
+/// Why an emulated Pacemaker tool has failed. The message is printed to the tool's standard error.
 #[derive(Debug, thiserror::Error)]
 enum ShimError {
     #[error("no node `{0}`")]
@@ -29,7 +30,7 @@ enum ShimError {
     NotJoined,
     #[error("`{name}` is set in git, in the Cluster")]
     ReadOnlyOption { name: String },
-    /// The parser's explanation.
+    /// hafen does not support this tool or these arguments. The string says why.
     #[error("{0}")]
     Unsupported(String),
     #[error(transparent)]
@@ -38,7 +39,7 @@ enum ShimError {
     Refused(#[from] Refusal),
 }
 
-/// Carries out a call, and returns what the real tool would print.
+/// Executes an agent's call of a Pacemaker tool, and returns the output and exit code that the real tool would give.
 pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> ShimView {
     if request.name == hafen_agent::guest::FENCE_PEER_HANDLER
         && let [disk] = request.arguments.as_slice()
@@ -47,8 +48,8 @@ pub(crate) async fn handle_shim_call(daemon: &Daemon, request: ShimCall) -> Shim
     }
     let instance = request.environment.get("OCF_RESOURCE_INSTANCE").map(String::as_str);
     let call = shim::parse(&request.name, &request.arguments, instance);
-    let answer = execute(daemon, call.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
-    let rendered = shim::render(&call, &answer);
+    let response = execute(daemon, call.clone()).await.unwrap_or_else(|error| ShimResponse::Failed(error.to_string()));
+    let rendered = shim::render(&call, &response);
     ShimView { exit: u8::try_from(rendered.exit_code).unwrap_or(1), stdout: rendered.stdout, stderr: rendered.stderr }
 }
 
@@ -57,8 +58,8 @@ async fn execute(daemon: &Daemon, call: ShimRequest) -> Result<ShimResponse, Shi
     let this_node = &daemon.node_config().name;
     let is_write = matches!(call, ShimRequest::SetAttribute { .. } | ShimRequest::Ban { .. });
     if is_write && node_state(&state, this_node)?.fenced_boots.contains(&daemon.parts.boot) {
-        // This boot was proven off, and only stops its services. Agents such as pgsql would repeat a failed call for
-        // ever.
+        // This boot was fenced, so the node only stops its services and may write nothing. Report success anyway,
+        // because agents such as pgsql would retry a failed call forever.
         tracing::warn!(?call, "not written: this boot is over");
         return Ok(ShimResponse::Done);
     }
@@ -133,7 +134,8 @@ fn node_state<'a>(state: &'a State, node: &NodeId) -> Result<&'a NodeState, Shim
     state.nodes.get(node).ok_or_else(|| ShimError::UnknownNode(node.clone()))
 }
 
-/// The options of Pacemaker that agents ask for, by their counterparts in git.
+/// The value of a Pacemaker cluster option that agents query, derived from the corresponding setting in the Cluster
+/// document.
 fn cluster_option(state: &State, name: &str) -> Option<&'static str> {
     let cluster = &state.spec()?.cluster;
     match name {
@@ -207,23 +209,24 @@ async fn set_attribute(
         AttributeLifetime::Forever => None,
     };
     if boot.as_ref().is_some_and(|boot| node.fenced_boots.contains(boot)) {
-        // The attribute ends with that boot, which is over.
+        // The attribute would last only until the node reboots, and the node's boot has already been fenced.
         return Ok(());
     }
 
-    let dampened = lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
-    match dampened {
+    let write_decision =
+        lock(&daemon.dampening).on_change(&key, attribute(node, lifetime, &key.1), value.as_deref(), delay);
+    match write_decision {
         DampenedWrite::Skip => {}
         DampenedWrite::Now => {
             let (node, name) = key;
             commit(daemon.log(), Command::SetAttribute { node, boot, name, value }).await?;
         }
-        DampenedWrite::Later(number) => {
+        DampenedWrite::Later(write_number) => {
             let log = daemon.log().clone();
             let dampening = daemon.dampening.clone();
             tokio::spawn(async move {
                 tokio::time::sleep(delay).await;
-                let Some(value) = lock(&dampening).take_due(&key, number) else { return };
+                let Some(value) = lock(&dampening).take_due(&key, write_number) else { return };
                 let (node, name) = key;
                 let command = Command::SetAttribute { node, boot, name: name.clone(), value };
                 if let Err(error) = commit(&log, command).await {
@@ -239,13 +242,14 @@ async fn set_attribute(
     Ok(())
 }
 
-/// Commits a command, and waits until this node has applied it: an agent reads what it has just written.
+/// Commits a command, and waits until this node has applied it, because an agent may read the value right after writing
+/// it.
 async fn commit(log: &RaftLog<PeerTransport>, command: Command) -> Result<(), ShimError> {
     let applied = log.propose(vec![command]).await?;
     if let Some(Err(refusal)) = applied.answers.first() {
         return Err(refusal.clone().into());
     }
-    // The change is committed, even if this node lags.
+    // Ignore a timeout: the change is committed, even if this node has not applied it yet.
     _ = tokio::time::timeout(APPLY_TIMEOUT, log.watch_state().wait_for(|state| state.index >= applied.index)).await;
     Ok(())
 }

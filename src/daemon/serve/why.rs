@@ -1,4 +1,5 @@
-//! Answers `hafen why`: the reasons, with the commits behind the lines that they name.
+//! Implements `hafen why`: explains a placement or an event, and finds the commits that last changed the manifest lines
+//! involved.
 //!
 //! Input → output: a resource, or the index of an event → the answer of `api::report`, and for each line
 //! in it the commit that last changed the line.
@@ -25,13 +26,14 @@ use hafen_state::{Event, EventKind};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-/// Time for all the plans behind "would run there if …". Some plans take 15 ms each. The client waits for 10 s.
+/// The total time for computing the hypothetical plans that show what would make a service run on another node. One
+/// plan can take 15 ms, and the client's timeout is 10 s.
 const PLAN_TIME_BUDGET: Duration = Duration::from_secs(4);
-/// Time to find the authors of the lines. A blame over a thousand commits takes about 50 ms.
+/// The total time for `git blame` in one request. A blame over a thousand commits takes about 50 ms.
 const BLAME_TIME_BUDGET: Duration = Duration::from_secs(2);
-/// How long to wait while another question is being answered.
+/// How long a `hafen why` request waits for an earlier one to finish.
 const QUEUE_TIMEOUT: Duration = Duration::from_secs(3);
-/// For how many files one answer looks up the lines.
+/// The maximum number of files on which one request runs `git blame`.
 const MAX_BLAMED_FILES: usize = 16;
 
 type WhyResult<T> = Result<T, ApiError>;
@@ -49,9 +51,9 @@ pub(crate) async fn why(daemon: &Daemon, resource: ResourceId, not_on_node: Opti
         let mut view =
             verdicts::why_view(spec, &state, &graph, &resource, not_on_node.as_ref(), &|| Instant::now() < deadline)?;
         for instance in &mut view.instances {
-            let newest = chain::latest_event_position(&events, &instance.instance);
+            let latest_position = chain::latest_event_position(&events, &instance.instance);
             instance.story =
-                newest.map(|position| chain::cause_chain(&events, position, Some(spec))).unwrap_or_default();
+                latest_position.map(|position| chain::cause_chain(&events, position, Some(spec))).unwrap_or_default();
         }
         Ok::<_, ApiError>(view)
     });
@@ -83,20 +85,20 @@ pub(crate) async fn why_event(daemon: &Daemon, index: LogIndex) -> WhyResult<Eve
     })
 }
 
-fn unknown_event_error(events: &[Event], index: LogIndex, newest: LogIndex, node: &NodeId) -> ApiError {
+fn unknown_event_error(events: &[Event], index: LogIndex, newest_index: LogIndex, node: &NodeId) -> ApiError {
     let not_found = ApiError::new(ErrorCode::NoSuchObject, format!("{node} knows of no event with index {index}"));
     match events.first().map(|event| event.index) {
         Some(first) if index < first => {
             not_found.hint(format!("the oldest that {node} remembers is {first}; ask another node"))
         }
-        _ if index > newest => not_found.hint(format!("the log ends at {newest}")),
+        _ if index > newest_index => not_found.hint(format!("the log ends at {newest_index}")),
         Some(_) | None => {
             not_found.hint("not every entry of the log makes an event; `hafen events` lists those that do")
         }
     }
 }
 
-/// Like [`find_commits`], but finds nothing if other questions keep this node busy.
+/// Like [`find_commits`], but returns an empty list if other requests hold the blame cache for too long.
 pub(crate) async fn blame_lines(daemon: &Daemon, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let Ok(mut cache) = lock_blame_cache(daemon).await else { return Vec::new() };
     find_commits(daemon, &mut cache, locations).await
@@ -131,8 +133,8 @@ fn link_locations(link: &ChainLink) -> impl Iterator<Item = String> {
     link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone())
 }
 
-/// The commits behind `file:line:column` locations of the target, and behind abbreviated revisions. Commits that are
-/// not found in time are left out, because an incomplete answer is better than none.
+/// Finds a commit for each location. For `file:line:column` it is the commit that last changed that line of the target.
+/// For an abbreviated commit id it is that commit. Commits that are not found in time are left out.
 async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeSet<String>) -> Vec<LineCommit> {
     let state = daemon.log().state();
     let Some(target) = target_revision(&state) else { return Vec::new() };
@@ -159,30 +161,31 @@ async fn find_commits(daemon: &Daemon, cache: &mut BlameCache, locations: BTreeS
     commits
 }
 
-/// Runs `git blame` for the lines that are not in the cache, until the time is up.
+/// Runs `git blame` for the lines that are not in the cache yet. Stops after [`BLAME_TIME_BUDGET`].
 fn blame_uncached_lines(
     repo: &Repo,
     target: &Revision,
     locations: &BTreeSet<String>,
-    cached: &mut BTreeMap<(String, u32), Option<CommitInfo>>,
+    cached_lines: &mut BTreeMap<(String, u32), Option<CommitInfo>>,
 ) {
     let deadline = Instant::now() + BLAME_TIME_BUDGET;
-    let mut uncached: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
+    let mut uncached_lines_by_file: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
     for (file, line) in locations.iter().filter_map(|location| parse_location(location)) {
-        if !cached.contains_key(&(file.to_owned(), line)) {
-            uncached.entry(file).or_default().insert(line);
+        if !cached_lines.contains_key(&(file.to_owned(), line)) {
+            uncached_lines_by_file.entry(file).or_default().insert(line);
         }
     }
-    for (file, lines) in uncached.into_iter().take(MAX_BLAMED_FILES) {
-        let remaining = deadline.saturating_duration_since(Instant::now());
-        if remaining.is_zero() {
+    for (file, lines) in uncached_lines_by_file.into_iter().take(MAX_BLAMED_FILES) {
+        let time_left = deadline.saturating_duration_since(Instant::now());
+        if time_left.is_zero() {
             return;
         }
-        match repo.blame(target, file, &lines, remaining) {
-            Ok(mut blamed) => {
-                cached.extend(lines.into_iter().map(|line| ((file.to_owned(), line), blamed.remove(&line))));
+        match repo.blame(target, file, &lines, time_left) {
+            Ok(mut commits_by_line) => {
+                cached_lines
+                    .extend(lines.into_iter().map(|line| ((file.to_owned(), line), commits_by_line.remove(&line))));
             }
-            // Do not cache this failure: the target's objects may still be on their way to this node.
+            // Do not cache this failure, because this node may still be downloading the target's git objects.
             Err(error) => tracing::info!(file, %error, "who wrote these lines is not known"),
         }
     }

@@ -4,7 +4,8 @@ use super::Invariant;
 use crate::world::Sim;
 
 impl Sim {
-    /// Checks a new leader that has this number of entries. All later entries are overwritten.
+    /// Checks that a newly elected leader has all committed entries. `entries` is the length of its log; all entries
+    /// beyond that are overwritten.
     pub fn check_new_leader_log(&mut self, entries: usize) {
         let committed = self.log.committed_len;
         if entries < committed {

@@ -11,13 +11,16 @@ impl Sim {
         let request = action.request;
         match action.committed_state.claims.get(&action.key) {
             Some(claim) if Some(claim.epoch) == request.epoch && claim.incarnation == action.incarnation => {}
-            // The node's lease has expired and the node released everything in time, so this second stop and the probe
-            // after it do nothing.
-            _ if self.is_lease_over(action) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => return,
-            // The claim has ended because of the node's own report, but the isolated node has not received the answer.
+            // The claim ended because the node's watchdog lease expired. The node had already stopped its services, so
+            // a repeated stop and the probe after it are harmless.
+            _ if self.has_lease_expired(action) && matches!(request.kind, ActionKind::Stop | ActionKind::Probe) => {
+                return;
+            }
+            // The node has released the claim itself, but it is isolated and does not know that the release was
+            // committed.
             None if action.is_isolated && request.kind == ActionKind::Stop => return,
-            // The host was wrongly reported as off, or the cluster continued without it. It stops its services once it
-            // learns that.
+            // A fencing device wrongly reported the host as off, or the cluster has excluded it. The host stops its
+            // services once it learns this.
             _ if self.hosts[action.host].is_exempt() => return,
             other => {
                 return self.report_violation(
@@ -34,7 +37,8 @@ impl Sim {
             }
             ActionKind::Promote => phase == Some(Phase::Promoting),
             ActionKind::Demote => phase == Some(Phase::Demoting),
-            // A host that was left behind may learn that before the log has ended its claims.
+            // A host may learn that `hafen recover` has excluded it, and stop its services, before the log has ended
+            // its claims.
             ActionKind::Stop => {
                 phase == Some(Phase::Stopping) || action.is_isolated || self.hosts[action.host].exclusion.is_some()
             }
@@ -58,7 +62,7 @@ impl Sim {
         }
     }
 
-    fn is_lease_over(&self, action: &CheckedAction<'_>) -> bool {
+    fn has_lease_expired(&self, action: &CheckedAction<'_>) -> bool {
         let node = action.committed_state.nodes.get(&action.key.node);
         node.is_some_and(|node| node.lease_expired_boot.as_ref() == Some(&action.incarnation.boot))
     }
@@ -97,8 +101,8 @@ impl Sim {
         }
     }
 
-    /// Checks that a claim counts as running only after its start has ended.
-    pub(super) fn check_started(&mut self, before: &State, state: &State) {
+    /// Checks that a claim enters the phase `Running` only after the agent's start action has ended.
+    pub(super) fn check_running_after_start(&mut self, before: &State, state: &State) {
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.phase == Phase::Running) {
             let previous_claim = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
             if previous_claim.is_none_or(|old| old.phase != Phase::Starting) {

@@ -1,12 +1,13 @@
-//! Checks that the agreed time never goes back and is never faster than real time. A new leader may set it once.
+//! Checks the agreed time, which is the cluster-wide clock in the log. It must never go back or run faster than real
+//! time, except that a new leader may set it once.
 
 use super::Invariant;
 use crate::schedule::MAX_LINK_DELAY_MS;
 use crate::world::{START_WALL_MS, Sim};
 use hafen_state::{SECTIONS_LEVEL, State};
 
-/// How much the agreed time may gain on the true time after a leader has set it, ms. Clocks drift, and the tick that
-/// set it may have been on its way for long.
+/// How far the cluster-wide clock may run ahead of the true time after a leader has set it, in ms. This allows for
+/// clock drift, and for a long network delay of the entry that set the clock.
 const MAX_CLOCK_GAIN_MS: i64 = MAX_LINK_DELAY_MS as i64 + 3_000;
 
 fn term_of(state: &State) -> Option<u64> {
@@ -43,17 +44,22 @@ impl Sim {
         }
     }
 
-    /// Checks that a new leader sets the agreed time only to a value that at least two clocks have reached.
+    /// Checks that a new leader moves the cluster-wide clock forward only to a time that the clocks of at least two
+    /// voters have reached.
     fn check_clock_agreement(&mut self, before: &State, new_ms: u64) {
-        let mut clocks_reached = 0;
+        let mut agreeing_clock_count = 0;
         for voter in self.voters() {
             let max_clock_ms = (START_WALL_MS + self.now).saturating_add_signed(self.hosts[voter].max_clock_offset_ms);
             if max_clock_ms + MAX_CLOCK_GAIN_MS as u64 >= new_ms {
-                clocks_reached += 1;
+                agreeing_clock_count += 1;
             }
         }
-        let was_set = new_ms > before.now_ms + MAX_CLOCK_GAIN_MS as u64;
-        if was_set && before.feature_level >= SECTIONS_LEVEL && self.voters().count() > 2 && clocks_reached < 2 {
+        let has_jumped_forward = new_ms > before.now_ms + MAX_CLOCK_GAIN_MS as u64;
+        if has_jumped_forward
+            && before.feature_level >= SECTIONS_LEVEL
+            && self.voters().count() > 2
+            && agreeing_clock_count < 2
+        {
             self.report_violation(Invariant::Clock, format!("one clock alone moved the agreed time to {new_ms}"));
         }
     }

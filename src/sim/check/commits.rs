@@ -1,4 +1,5 @@
-//! Checks what commits and rollbacks do to services, which it knows by what they run and not by their names.
+//! Checks what commits and rollbacks do to services. Services are identified by their [`ServiceId`], because a commit
+//! may rename their resources.
 
 use super::Invariant;
 use crate::world::Sim;
@@ -8,18 +9,17 @@ use hafen_state::{Command, OverrideKind, OverrideScope, STRICT_LEVEL, State};
 use std::collections::BTreeSet;
 
 impl Sim {
-    /// Checks that a new target takes no service out of a maintenance or a stop.
-    pub(super) fn check_overrides_follow(&mut self, before: &State, state: &State) {
+    /// Checks that a maintenance or stop override still applies to the same services after the target has changed.
+    pub(super) fn check_overrides_survive_commit(&mut self, before: &State, state: &State) {
         if before.feature_level < STRICT_LEVEL || before.target == state.target {
             return;
         }
         let Some(target_services) = state.spec().map(|spec| service_ids_of(spec)) else { return };
         for kind in [OverrideKind::Maintenance, OverrideKind::Stop] {
-            let still_covered = services_under_override(state, &kind);
-            if let Some(service_id) = services_under_override(before, &kind)
-                .iter()
-                .find(|candidate| target_services.contains(*candidate) && !still_covered.contains(*candidate))
-            {
+            let services_still_overridden = services_under_override(state, &kind);
+            if let Some(service_id) = services_under_override(before, &kind).iter().find(|candidate| {
+                target_services.contains(*candidate) && !services_still_overridden.contains(*candidate)
+            }) {
                 self.report_violation(
                     Invariant::Identity,
                     format!("a commit has ended the {} of {service_id}", kind.display_name()),
@@ -28,7 +28,8 @@ impl Sim {
         }
     }
 
-    /// Checks the leader's judgements of a target, once the log has accepted them.
+    /// Checks a committed decision of the leader about a commit on trial: either to roll it back, or that it has taken
+    /// effect.
     pub(super) fn check_trial_decision(&mut self, before: &State, command: &Command) {
         match command {
             Command::Overdue { .. } => self.check_automatic_rollback(before),
@@ -37,36 +38,38 @@ impl Sim {
         }
     }
 
-    /// An automatic rollback stops no more than a push may.
+    /// Checks that an automatic rollback removes no more running services than `maxRemovals` allows for a push.
     fn check_automatic_rollback(&mut self, before: &State) {
         let Some((spec, last_good)) = before.spec().zip(before.last_good_spec()) else { return };
         let remaining_services = service_ids_of(last_good);
         // The leader cannot know of a service that was still starting when it decided.
         let since_ms =
             crate::world::START_WALL_MS + self.checker.entry_written_at.saturating_sub(MAX_DECISION_DELAY_MS);
-        let mut stopped = BTreeSet::new();
+        let mut stopped_resources = BTreeSet::new();
         for (name, resource) in &spec.resources {
             let is_running = before
                 .claims_of(name)
                 .any(|(key, claim)| claim.is_running() && claim.since_ms < since_ms && before.is_online(&key.node));
             if is_running && !remaining_services.contains(&resource_service_id(name, resource)) {
-                stopped.insert(name);
+                stopped_resources.insert(name);
             }
         }
-        if stopped.len() > spec.cluster.max_removals as usize {
-            self.report_violation(Invariant::Trial, format!("the automatic rollback stops {stopped:?}"));
+        if stopped_resources.len() > spec.cluster.max_removals as usize {
+            self.report_violation(Invariant::Trial, format!("the automatic rollback stops {stopped_resources:?}"));
         }
     }
 
-    /// A target counts as good only if the services run as it says.
+    /// Checks that the leader does not declare the target in effect while an unmanaged service still runs with its old
+    /// parameters.
     fn check_target_ran(&mut self, before: &State) {
-        let excused = before.rollout.untried.clone().unwrap_or_default();
-        for (key, claim) in before.claims.iter().filter(|(key, _)| !excused.contains(&key.instance.resource)) {
-            let pinned = before.definitions.get(&claim.definition);
+        let exempt_resources = before.rollout.untried.clone().unwrap_or_default();
+        for (key, claim) in before.claims.iter().filter(|(key, _)| !exempt_resources.contains(&key.instance.resource)) {
+            let claim_definition = before.definitions.get(&claim.definition);
             let current = before.current_definition(&key.instance.resource).map(|(_, definition)| definition);
-            let is_current = pinned.zip(current).is_some_and(|(old, new)| old.resource.params == new.resource.params);
+            let has_current_params =
+                claim_definition.zip(current).is_some_and(|(old, new)| old.resource.params == new.resource.params);
             let is_running = claim.is_running() && before.is_online(&key.node);
-            if !is_current && is_running && before.is_unmanaged_on(&key.instance.resource, &key.node) {
+            if !has_current_params && is_running && before.is_unmanaged_on(&key.instance.resource, &key.node) {
                 self.report_violation(
                     Invariant::Trial,
                     format!("the target counts as good, and {key} runs as before it"),
@@ -76,14 +79,14 @@ impl Sim {
     }
 }
 
-/// The longest time between a leader's decision and the entry for it, ms.
+/// The maximum delay between a leader's decision and the writing of its log entry, in ms.
 const MAX_DECISION_DELAY_MS: u64 = 500;
 
 fn service_ids_of(spec: &Spec) -> BTreeSet<ServiceId> {
     spec.resources.iter().map(|(name, resource)| resource_service_id(name, resource)).collect()
 }
 
-/// The services of the target that an override of this kind names.
+/// The services of the target to which an override of this kind applies.
 fn services_under_override(state: &State, kind: &OverrideKind) -> BTreeSet<ServiceId> {
     let mut service_ids = BTreeSet::new();
     let Some(spec) = state.spec() else { return service_ids };

@@ -24,7 +24,7 @@ impl Sim {
         }
     }
 
-    /// Why the cluster has not reached the state that its plan wants; None if it has.
+    /// Describes how the cluster still differs from its planned state. `None` if it has converged.
     pub fn convergence_problem(&mut self) -> Option<String> {
         let host_problem =
             self.membership_problem().or_else(|| self.excluded_host_problem()).or_else(|| self.daemon_problem());
@@ -68,9 +68,10 @@ impl Sim {
             .or_else(|| self.misplaced_service(spec, &state, &plan.verdicts))
     }
 
-    /// Checks that the hosts that run are online, and that those that are lost for good are not.
+    /// Describes a host with the wrong membership: a running host that is not online, or a permanently lost host that
+    /// still is.
     fn membership_problem(&self) -> Option<String> {
-        let not_online = self.hosts_not_in(Membership::Online);
+        let not_online = self.hosts_with_other_membership(Membership::Online);
         if !not_online.is_empty() {
             return Some(format!("not everybody is online: {not_online:?}"));
         }
@@ -83,7 +84,7 @@ impl Sim {
         None
     }
 
-    /// Checks that every host has a daemon that has joined and has the newest state.
+    /// Describes a host whose daemon is missing, has not joined, or lacks the newest state.
     fn daemon_problem(&self) -> Option<String> {
         for (index, host) in self.hosts.iter().enumerate() {
             if host.stays_off || host.exclusion.is_some() {
@@ -100,8 +101,8 @@ impl Sim {
         None
     }
 
-    /// Checks the claims of resources that have left git. A node releases even a blocked claim once its service is
-    /// gone.
+    /// Describes a claim that remains although its resource was removed from git and its service is gone. A node must
+    /// release such a claim even if it is blocked.
     fn leftover_claim(&self, spec: &Spec, state: &State) -> Option<String> {
         for (key, claim) in &state.claims {
             let resource = &key.instance.resource;
@@ -133,7 +134,8 @@ impl Sim {
         true
     }
 
-    /// Checks that each service runs exactly where it is assigned, and is promoted exactly where it should be.
+    /// Describes a service that does not run exactly on its assigned nodes, or is not promoted exactly where it should
+    /// be.
     fn misplaced_service(
         &self,
         spec: &Spec,
@@ -170,7 +172,8 @@ impl Sim {
         None
     }
 
-    /// Checks globally unique clones: each copy runs exactly on its assigned node. Several copies may run on one node.
+    /// Describes a replica of a globally unique clone that does not run exactly on its assigned node. Several such
+    /// replicas may share a node.
     fn misplaced_unique_instance(&self, state: &State) -> Option<String> {
         for (instance, assigned) in &state.assignment {
             let Some((_, definition)) = state.current_definition(&instance.resource) else { continue };
@@ -191,7 +194,8 @@ impl Sim {
         None
     }
 
-    /// Checks that the cluster follows the last push, unless it has returned from that commit.
+    /// Describes the mismatch if the last pushed commit is not the target. A commit that the cluster has rolled back is
+    /// no mismatch.
     fn unapplied_push(&self) -> Option<String> {
         let state = self.newest_state();
         let target_digest = state.target.as_ref().map(|target| target.spec);
@@ -201,7 +205,7 @@ impl Sim {
         Some(format!("git is not followed: {target_digest:?} instead of {:?}", self.pushed_digest))
     }
 
-    /// Checks how many log entries the cluster wrote while it was idle: at most `max_entries`.
+    /// Checks that the cluster wrote at most `max_entries` log entries while it was idle.
     pub fn check_idle_entries(&mut self, entries: usize, max_entries: usize) {
         if entries > max_entries {
             self.report_violation(Invariant::Rest, format!("{entries} entries although nothing is to do"));
@@ -215,7 +219,8 @@ fn have_params_changed(before: &State, after: &State, resource: &ResourceId) -> 
     old.resource.params != new.resource.params
 }
 
-/// Whether an online node has the data of a replicated resource. If none has, it is right that no instance runs.
+/// Whether an online node has the data of a replicated resource. If no node has it, the resource is expected to stay
+/// stopped.
 fn is_data_available(state: &State, resource: &ResourceId) -> bool {
     let Some(primary) = state.primaries.get(resource) else { return true };
     primary.joined.iter().any(|node| state.nodes[node].membership == Membership::Online)

@@ -25,8 +25,8 @@ impl Sim {
             let Some(definition) = before.definitions.get(&claim.definition) else { continue };
             let service_id = instance_service_id(&key.instance, definition);
             if is_abandoned(before, state, &key.instance.resource) {
-                // The service now counts as started by hand before any daemon began, so every node must find it there
-                // before the cluster may start it again.
+                // Treat the abandoned service as if an admin had started it at time 0, before any daemon ran. The
+                // cluster must then find it with a probe before it starts the service anywhere else.
                 self.hosts[host].services.entry(service_id).and_modify(|service| service.started_by_hand_at = Some(0));
                 continue;
             }
@@ -38,13 +38,17 @@ impl Sim {
         }
     }
 
-    /// Checks a daemon that exits. `clean`: it reports that no service of the cluster runs on its host any more.
+    /// Checks the exit of a daemon. If `clean` is set, the daemon has reported that all its services are stopped, and
+    /// that must be true.
     pub fn check_exit(&mut self, host: usize, clean: bool) {
         self.hosts[host].exempt_recently_moved(self.now);
-        let remaining = self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_control());
-        let remaining: Vec<_> = remaining.map(|(service_id, _)| service_id.to_string()).collect();
-        if clean && !remaining.is_empty() {
-            self.report_violation(Invariant::Evidence, format!("n{} left while {remaining:?} run there", host + 1));
+        let running_services = self.hosts[host].services.iter().filter(|(_, service)| !service.is_outside_control());
+        let running_services: Vec<_> = running_services.map(|(service_id, _)| service_id.to_string()).collect();
+        if clean && !running_services.is_empty() {
+            self.report_violation(
+                Invariant::Evidence,
+                format!("n{} left while {running_services:?} run there", host + 1),
+            );
         }
     }
 
@@ -56,11 +60,11 @@ impl Sim {
             if !is_fenced || !self.hosts[host].is_up || self.hosts[host].is_exempt() {
                 continue;
             }
-            // A node whose lease has expired may still be up. It released everything in time, and resets itself once it
-            // learns of the expiry.
-            let is_lease_over = state.nodes[&self.hosts[host].name].lease_expired_boot.as_ref() == Some(&boot);
+            // A node whose watchdog lease has expired may still be up, provided that it has stopped all services. It
+            // resets itself once it learns of the expiry.
+            let has_lease_expired = state.nodes[&self.hosts[host].name].lease_expired_boot.as_ref() == Some(&boot);
             let has_services = self.hosts[host].services.values().any(|service| !service.is_outside_control());
-            if !is_lease_over || has_services {
+            if !has_lease_expired || has_services {
                 self.report_violation(Invariant::Evidence, format!("{boot} was proven off, but it is not"));
             }
         }

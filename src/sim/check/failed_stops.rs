@@ -1,4 +1,5 @@
-//! Checks that a broken agent has one healthy node fenced at most, and never costs the quorum.
+//! Checks that failing stops of one resource cause at most one healthy node to be fenced, and that this fencing never
+//! destroys the quorum.
 
 use super::Invariant;
 use crate::world::Sim;
@@ -6,17 +7,20 @@ use hafen_model::{ActionKind, NodeId, ResourceId};
 use hafen_state::{Command, OverrideScope, STRICT_LEVEL, State};
 
 impl Sim {
-    /// Follows a command that the log has accepted.
+    /// Tracks which resources have caused fencing by a failed stop, and checks each new fencing attempt. Call it for
+    /// every accepted command.
     pub(super) fn check_failed_stops(&mut self, before: &State, command: &Command) {
         match command {
             Command::FenceStart { node, .. } if before.feature_level >= STRICT_LEVEL && before.is_online(node) => {
                 self.check_fence_for_stop(before, node);
             }
-            Command::Release { key, .. } => _ = self.checker.fenced_for_stop.remove(&key.instance.resource),
+            Command::Release { key, .. } => {
+                _ = self.checker.boots_fenced_for_failed_stop.remove(&key.instance.resource)
+            }
             Command::ClearFailures { .. }
             | Command::SetTarget { .. }
             | Command::Rollback { .. }
-            | Command::Overdue { .. } => self.checker.fenced_for_stop.clear(),
+            | Command::Overdue { .. } => self.checker.boots_fenced_for_failed_stop.clear(),
             _ => {}
         }
     }
@@ -27,10 +31,12 @@ impl Sim {
             return;
         }
         let voters = before.voters();
-        let other_voters = voters.iter().filter(|voter| **voter != node && before.is_online(voter)).count();
-        if voters.contains(&node) && other_voters <= voters.len() / 2 {
-            let message =
-                format!("{node} is fenced for a failure, and {other_voters} of {} voters are left", voters.len());
+        let other_online_voter_count = voters.iter().filter(|voter| **voter != node && before.is_online(voter)).count();
+        if voters.contains(&node) && other_online_voter_count <= voters.len() / 2 {
+            let message = format!(
+                "{node} is fenced for a failure, and {other_online_voter_count} of {} voters are left",
+                voters.len()
+            );
             self.report_violation(Invariant::Harmless, message);
         }
         let mut failed_resources: Vec<&ResourceId> = Vec::new();
@@ -42,7 +48,8 @@ impl Sim {
         let boot =
             self.newest_state().nodes.get(node).map(|member| member.incarnation.boot.clone()).unwrap_or_default();
         for resource in failed_resources {
-            let previous = self.checker.fenced_for_stop.insert(resource.clone(), (node.clone(), boot.clone()));
+            let previous =
+                self.checker.boots_fenced_for_failed_stop.insert(resource.clone(), (node.clone(), boot.clone()));
             if let Some((previous_node, previous_boot)) = previous
                 && before.nodes.get(&previous_node).is_some_and(|member| member.fenced_boots.contains(&previous_boot))
             {

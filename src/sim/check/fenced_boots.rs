@@ -21,11 +21,11 @@ impl Sim {
 
     /// Checks that a fenced boot never becomes a member again.
     pub(super) fn check_no_fenced_members(&mut self, state: &State) {
-        let rejoined = state.nodes.iter().find(|(_, node)| {
+        let fenced_member = state.nodes.iter().find(|(_, node)| {
             matches!(node.membership, Membership::Online | Membership::Joining)
                 && node.fenced_boots.contains(&node.incarnation.boot)
         });
-        if let Some((name, node)) = rejoined {
+        if let Some((name, node)) = fenced_member {
             let message = format!("{} of {name} was proven off, and is a member again", node.incarnation.boot);
             self.report_violation(Invariant::Burnt, message);
         }

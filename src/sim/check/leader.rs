@@ -1,5 +1,5 @@
-//! Checks that the log accepts a command that relies on a leader's own counts only from the current leader, and that no
-//! node becomes suspect while most voters hear it.
+//! Checks that the log accepts leader-only commands only from the current leader, and that no node becomes suspect
+//! while most voters receive its heartbeats.
 
 use super::{Invariant, accepted_commands};
 use crate::faults::Fault;
@@ -8,13 +8,14 @@ use hafen_model::compat::SuspicionCause;
 use hafen_model::{BootId, Incarnation};
 use hafen_state::{Command, Entry, Membership, Refusal, SECTIONS_LEVEL, State};
 
-/// A voter hears a node steadily if it heard it during this whole time, ms. Longer than the delay of a suspicion.
-const STEADY_CONTACT_MS: u64 = 7_000;
+/// How long heartbeats must have arrived without a gap before the checker considers a node reachable, in ms. It is
+/// longer than the time that the cluster takes to suspect a node.
+const MIN_UNINTERRUPTED_CONTACT_MS: u64 = 7_000;
 
-/// A node that does not follow the log must be suspect after this time, ms.
+/// The time after which a node that receives no log entries must have become suspect, in ms.
 const MAX_UNSUSPECTED_LAG_MS: u64 = 30_000;
 
-/// The leader that a command names.
+/// The leader that issued a command. `None` for commands that any node may propose.
 fn leader_of(command: &Command) -> Option<&Incarnation> {
     match command {
         Command::Assign { leader, .. }
@@ -31,12 +32,12 @@ fn leader_of(command: &Command) -> Option<&Incarnation> {
     }
 }
 
-/// An entry that was written longer ago than this, ms, may be based on outdated information.
+/// The age in ms after which a log entry or a report may be based on outdated information.
 const STALE_AFTER_MS: u64 = 2_000;
 
 impl Sim {
     pub(super) fn check_leader(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
-        // An entry can begin with the start of the leader that its other commands name.
+        // A log entry can start with `LeaderStart`, followed by commands from that same new leader.
         let mut current_leader = before.leader.as_ref().map(|leader| leader.incarnation.clone());
         for command in accepted_commands(entry, answers) {
             if let Command::LeaderStart { incarnation, .. } = command {
@@ -50,10 +51,10 @@ impl Sim {
     }
 
     pub(super) fn check_suspicions(&mut self, before: &State, state: &State) {
-        // Skip the check in three cases. If messages get lost, a voter's report about another node may be older than
-        // its own knowledge. An old suspicion may be committed only with the next leader, which then clears it. And
-        // right after a change of the voters, a report may count the previous ones.
-        let voters_just_changed = self.now - self.voters_since < STALE_AFTER_MS;
+        // Skip the check in three cases. First, if messages get lost, the leader may have an outdated report from a
+        // voter. Second, right after the voters change, a suspicion may count the previous voters. Third, an old
+        // suspicion may be committed only under the next leader, which then clears it.
+        let voters_just_changed = self.now - self.voters_changed_at < STALE_AFTER_MS;
         if self.may_reports_be_stale()
             || voters_just_changed
             || self.now - self.checker.entry_written_at > STALE_AFTER_MS
@@ -67,20 +68,21 @@ impl Sim {
                 continue;
             }
             let Some(cause) = SuspicionCause::parse(&suspicion.reason) else { continue };
-            if let Some(fact) = self.fact_against(cause, self.host_index(name), &node.incarnation.boot) {
+            if let Some(fact) = self.disprove_suspicion(cause, self.host_index(name), &node.incarnation.boot) {
                 return self.report_violation(Invariant::Suspicion, format!("{name} is suspect although {fact}"));
             }
         }
     }
 
-    /// Describes the fact that contradicts the cause for which a boot of a host is suspect. None: the cause may be
-    /// true.
-    fn fact_against(&self, cause: SuspicionCause, host: usize, boot: &BootId) -> Option<&'static str> {
+    /// Checks the stated cause of a suspicion against the true state of the simulation. Returns the fact that disproves
+    /// the cause, or `None` if the cause may be true.
+    fn disprove_suspicion(&self, cause: SuspicionCause, host: usize, boot: &BootId) -> Option<&'static str> {
         let other_voters = self.voters().filter(|voter| *voter != host);
         match cause {
             SuspicionCause::NotHeard { .. } | SuspicionCause::NeverHeard => {
-                let listeners = other_voters.filter(|voter| self.hears_steadily(*voter, host, boot, STEADY_CONTACT_MS));
-                if self.is_majority(listeners.count()) {
+                let voters_hearing_host = other_voters
+                    .filter(|voter| self.hears_without_gap(*voter, host, boot, MIN_UNINTERRUPTED_CONTACT_MS));
+                if self.is_majority(voters_hearing_host.count()) {
                     return Some("most voters hear it");
                 }
             }
@@ -93,9 +95,10 @@ impl Sim {
                 }
             }
             SuspicionCause::HearsTooFewVoters { .. } => {
-                let heard = other_voters
-                    .filter(|voter| self.hears_steadily(host, *voter, &self.boot_id(*voter), STEADY_CONTACT_MS));
-                if self.is_majority(heard.count() + usize::from(self.hosts[host].is_voter)) {
+                let voters_heard_by_host = other_voters.filter(|voter| {
+                    self.hears_without_gap(host, *voter, &self.boot_id(*voter), MIN_UNINTERRUPTED_CONTACT_MS)
+                });
+                if self.is_majority(voters_heard_by_host.count() + usize::from(self.hosts[host].is_voter)) {
                     return Some("it hears most voters");
                 }
             }
@@ -103,13 +106,13 @@ impl Sim {
         None
     }
 
-    /// Checks that a node which is heard, but does not follow the log, does not stay online for long. Only in schedules
-    /// without any other fault.
-    pub fn check_followers(&mut self) {
+    /// Checks that a node does not stay online for long if its heartbeats arrive but its TCP port is blocked. The check
+    /// applies only if this is the schedule's only fault.
+    pub fn check_blocked_node_becomes_suspect(&mut self) {
         let [.., planned] = self.faults.as_slice() else { return };
-        let Fault::TcpBlocked { host, duration_ms: ms } = planned.fault else { return };
+        let Fault::TcpBlocked { host, duration_ms: blocked_ms } = planned.fault else { return };
         let starts_at = planned.at_ms;
-        let ends_at = planned.at_ms + ms;
+        let ends_at = planned.at_ms + blocked_ms;
         let other_awake_voters = self.voters().filter(|voter| *voter != host && self.is_awake(*voter)).count();
         let is_only_fault = self.faults.len() == 1 && self.is_majority(other_awake_voters);
         if !is_only_fault
@@ -119,8 +122,8 @@ impl Sim {
         {
             return;
         }
-        // A node reports its log progress only after it knows that all members can read it. Until then it has more time
-        // to catch up.
+        // A node includes its log progress in heartbeats only once it knows that the feature level supports this.
+        // Without that information the cluster waits longer, so skip the check.
         let Some(daemon) = &self.hosts[host].daemon else { return };
         if self.states[daemon.state_index].feature_level < SECTIONS_LEVEL {
             return;

@@ -7,14 +7,15 @@ use hafen_model::{ActionKind, CloneMeta};
 use hafen_state::Membership;
 
 impl CheckedAction<'_> {
-    /// The clone settings that limit this action: those of the committed claim, those in git, and those that were in
-    /// git when the action was granted. The highest limit applies.
+    /// The clone settings that may limit this action: from the claim's definition, from the current target, and from
+    /// the target at the time the action was granted. The highest of these limits applies.
     fn clone_limits(&self) -> Vec<&CloneMeta> {
         let claim = self.committed_state.claims.get(&self.key);
-        let committed = claim.and_then(|claim| self.committed_state.definitions.get(&claim.definition));
+        let committed_definition = claim.and_then(|claim| self.committed_state.definitions.get(&claim.definition));
         let claim_limits =
-            committed.map_or(self.request.definition.clone.as_ref(), |definition| definition.clone.as_ref());
-        // A service that was started outside a clone stays a single instance, even if git has made it a clone since.
+            committed_definition.map_or(self.request.definition.clone.as_ref(), |definition| definition.clone.as_ref());
+        // A service that was not started as part of a clone is limited to one instance, even if a later commit has made
+        // it a clone.
         let Some(claim_limits) = claim_limits else { return Vec::new() };
         let mut limits = vec![claim_limits];
         for state in [&self.committed_state, &self.state_at_grant] {
@@ -32,8 +33,8 @@ fn max_hosts_per_service(clone: &CloneMeta) -> usize {
 }
 
 impl Sim {
-    /// The other hosts, counted from 1, that count against the limit of a start or a promotion. Leaves out services for
-    /// which the cluster is not responsible.
+    /// The numbers (starting at 1) of the other hosts on which the action's service runs, or is promoted if the action
+    /// is a promotion. Services for which the cluster is not responsible are left out.
     fn competing_hosts(&self, action: &CheckedAction<'_>) -> Vec<usize> {
         let mut hosts = Vec::new();
         // If the acting host was wrongly reported as off, it continues until it learns that. This is the fault of the
@@ -65,9 +66,9 @@ impl Sim {
         hosts
     }
 
-    /// Whether the cluster is not responsible for a service on a host. There are two cases: an agent reported something
-    /// false about it, or an admin started it by hand after the daemon of that host had probed. A daemon probes when it
-    /// joins, and this counts only if it joined before the claim of the present action was granted.
+    /// Whether the checker must ignore a service on a host, because the cluster cannot know about it. Either its agent
+    /// reported a false state, or an admin started it by hand after the host's daemon had probed. The daemon's probe
+    /// counts only if the daemon joined before the claim for `action` was granted.
     fn is_service_exempt(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
         let mut probed_at = 0;
         if let Some(daemon) = &self.hosts[host].daemon

@@ -48,38 +48,41 @@ pub enum Invariant {
     Release,
     /// A service starts after the services that it needs, and stops before them.
     Order,
-    /// A boot that knows that it was proven off starts nothing, and such a boot gets no claims.
+    /// A fenced boot gets no claims, and starts nothing once it knows that it was fenced.
     Burnt,
     /// A service is stopped, monitored and demoted with the parameters with which it was started.
     Pinned,
-    /// Copies of clones with `notify` are notified.
+    /// The replicas of a clone with `notify` are notified before each operation.
     Notices,
-    /// Replicas that apply the same entries have the same bytes.
+    /// State machines that apply the same log entries reach byte-identical states.
     Replicas,
     /// A refused command changes nothing.
     Refused,
     /// Committed entries are never lost, whoever leads next.
     Acknowledged,
-    /// The agreed time never goes back, and is never faster than real time.
+    /// The cluster-wide clock in the log never goes back, and never runs faster than real time.
     Clock,
-    /// The log accepts commands that rely on a leader's own counts only from the current leader.
+    /// The log accepts leader-only commands only from the current leader.
     Leader,
     /// No node becomes suspect while most of the other voters hear it.
     Suspicion,
     /// A healthy host is never fenced only because an action or a query could not be carried out.
     Harmless,
-    /// No file is installed without its check, and a service is stopped with its files in place.
+    /// No configuration file is installed unless it has passed its check, and a service's files are still in place when
+    /// it is stopped.
     Files,
-    /// Only a current replica is promoted, and no `rejoin` drops writes that an operator has not given up.
+    /// Only an up-to-date replica is promoted, and a `rejoin` command discards writes only if an operator has allowed
+    /// that.
     Data,
-    /// A commit takes no service out of a maintenance or a stop.
+    /// A maintenance or stop override still applies to its service after a commit, even if the commit renames the
+    /// resource.
     Identity,
     /// A guest runs once, with all acknowledged writes, on a disk that was created once. DRBD has two primaries only
     /// during a migration.
     Guests,
     /// Without a quorum, a node begins nothing new, and stops in time the services that need a quorum.
     Quorum,
-    /// The cluster returns from a bad commit to a good one.
+    /// The cluster rolls back a failed commit only to the last good commit.
     Trial,
     /// After the faults have ended, the cluster reaches the state that its plan wants.
     Fixpoint,
@@ -114,33 +117,34 @@ impl std::error::Error for Violation {}
 pub struct InvariantChecker {
     /// All epochs that were ever granted.
     pub(super) granted_epochs: BTreeSet<Epoch>,
-    /// The releases that are in progress, by host and claim.
+    /// The claim releases that nodes have proposed and may still be waiting for, by host and claim.
     pending_releases: BTreeMap<(usize, ClaimKey), PendingRelease>,
     release_proposals: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
-    /// Services that ended without a request. The services that depend on them cannot know it yet.
+    /// The services, by host, that died unexpectedly. The order checks allow for the fact that the cluster cannot know
+    /// this yet.
     pub(super) died_services: BTreeSet<(usize, ServiceId)>,
-    /// The nodes that were ever notified before an operation, by resource and operation.
+    /// The nodes that have received a pre-operation notification at any time, by resource and operation.
     pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
-    /// Since when each awake host has had no majority.
+    /// For each running host that cannot reach a majority: the time since which this has been so.
     pub(super) without_majority_since: BTreeMap<usize, u64>,
-    /// When a leader wrote the entry that is now being applied.
+    /// The simulated time at which a leader appended the log entry that is now being applied.
     pub entry_written_at: u64,
     refused_entries: RateCounter,
-    /// How far the agreed time was ahead of the true time when a leader set it, ms.
+    /// How far the cluster-wide clock was ahead of the true time when a leader last set it, in ms.
     pub(super) agreed_time_offset_ms: Option<i64>,
     /// Services with a reload of unknown outcome. They may run with the old or the new parameters.
     pub(super) uncertain_reloads: BTreeSet<(usize, ServiceId)>,
-    /// Services whose stop, demotion or probe was made to fail on a host. Nobody can promise when such a service is
-    /// stopped there.
+    /// The services, by host, whose stop, demotion or probe failed because of an injected fault. The checkers do not
+    /// expect them to stop in time.
     pub unreliable_stops: BTreeSet<(usize, ServiceId)>,
     /// The boot that was last fenced for a failed stop of each resource.
-    fenced_for_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
+    boots_fenced_for_failed_stop: BTreeMap<ResourceId, (NodeId, BootId)>,
 }
 
 #[derive(Debug, Clone, Copy)]
 struct PendingRelease {
     epoch: Epoch,
-    /// None: the node has no answer yet.
+    /// The log index at which the release was committed. `None` while the proposing node does not know the outcome.
     committed_at: Option<LogIndex>,
 }
 
@@ -189,7 +193,8 @@ impl InvariantChecker {
         }
     }
 
-    /// Forgets the proposals of a daemon that has ended. They do not bind the next daemon.
+    /// Forgets what was recorded about a daemon that has exited, because the next daemon knows nothing of its pending
+    /// releases.
     pub fn forget_daemon(&mut self, host: usize) {
         self.pending_releases.retain(|(other, _), _| *other != host);
         self.release_proposals.retain(|(other, _), _| *other != host);
@@ -219,7 +224,8 @@ impl InvariantChecker {
         self.died_services.remove(&(host, Arc::clone(service_id)));
     }
 
-    /// Records that a service starts again. At this point, all nodes that matter know that it had ended.
+    /// Records that a service is started or promoted again. The cluster evidently knows that it had died, so it is
+    /// removed from `died_services`.
     pub fn record_restart(&mut self, service_id: &ServiceId) {
         self.died_services.retain(|(_, died)| died != service_id);
     }
@@ -238,7 +244,7 @@ pub(super) struct CheckedAction<'a> {
     pub committed_state: Arc<State>,
     /// The newest state that this node has received.
     pub local_state: Arc<State>,
-    /// The state in which this action was granted, or `committed_state` if there is no claim.
+    /// The state at the log entry that last changed the action's claim, or `committed_state` if there is no claim.
     pub state_at_grant: Arc<State>,
     pub incarnation: Incarnation,
     pub is_isolated: bool,
@@ -252,7 +258,7 @@ impl CheckedAction<'_> {
 }
 
 impl Sim {
-    /// Runs the checks for an action under a claim, before its agent runs.
+    /// Runs all checks for an agent action before the agent runs. Actions without a claim are not checked.
     pub fn check_action(&mut self, host: usize, request: &AgentRequest) {
         let Some(epoch) = request.epoch else { return };
         let Some(daemon) = &self.hosts[host].daemon else { return };
@@ -285,7 +291,8 @@ impl Sim {
             ActionKind::Start => {
                 self.check_start_limit(&action);
                 self.check_start_order(&action);
-                // For a clone, other services wait for its promotion and not for its start.
+                // A clone's restart is recorded at its promotion instead, because dependent services wait for the
+                // promotion.
                 if request.definition.clone.is_none() {
                     self.checker.record_restart(&action.service_id());
                 }
@@ -320,18 +327,18 @@ impl Sim {
         self.check_no_fenced_members(state);
         self.check_clock(&before, state);
         self.check_leader(&before, entry, answers);
-        self.check_trial(&before, state, entry, answers);
+        self.check_target_change(&before, state, entry, answers);
         self.check_suspicions(&before, state);
-        self.check_started(&before, state);
+        self.check_running_after_start(&before, state);
         self.check_failures_cleared(&before, state);
         self.check_exec_failure_fencing(&before, state);
         self.check_fence_targets_boot(&before, entry, answers);
-        self.check_failed_moves(&before, state, entry, answers);
-        self.check_overrides_follow(&before, state);
+        self.check_failed_migrations(&before, state, entry, answers);
+        self.check_overrides_survive_commit(&before, state);
         for command in accepted_commands(entry, answers) {
             self.check_trial_decision(&before, command);
             self.check_failed_stops(&before, command);
-            self.apply_data_decision(command);
+            self.apply_data_loss_decision(command);
         }
     }
 }

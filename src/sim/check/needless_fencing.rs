@@ -8,7 +8,7 @@ use hafen_state::{Command, Entry, FailureKind, Phase, Refusal, SECTIONS_LEVEL, S
 impl Sim {
     /// Checks a failed migration: a service that still runs keeps running, and no node is fenced because of a service
     /// that runs on another node.
-    pub(super) fn check_failed_moves(
+    pub(super) fn check_failed_migrations(
         &mut self,
         before: &State,
         state: &State,
@@ -39,7 +39,7 @@ impl Sim {
         }
     }
 
-    /// Checks that an order to fence one boot of a node never fences another boot.
+    /// Checks that a request to fence one specific boot of a node is not accepted after the node has rebooted.
     pub(super) fn check_fence_targets_boot(&mut self, before: &State, entry: &Entry, answers: &[Result<(), Refusal>]) {
         for command in accepted_commands(entry, answers) {
             let Command::FenceBoot { node, boot, .. } = command else { continue };
@@ -53,8 +53,8 @@ impl Sim {
         }
     }
 
-    /// Checks that a stop whose agent could not be run requests fencing only if the same claim had another failure
-    /// before.
+    /// Checks that a node is not fenced merely because the agent for a stop could not be executed. Fencing is allowed
+    /// only if the same claim already had another failure.
     pub(super) fn check_exec_failure_fencing(&mut self, before: &State, state: &State) {
         for (key, claim) in &state.claims {
             let requests_fencing =
@@ -62,9 +62,9 @@ impl Sim {
             if !requests_fencing {
                 continue;
             }
-            let old = before.claims.get(key).filter(|old| old.epoch == claim.epoch);
-            let had_failed = old
-                .and_then(|old| old.failure.as_ref())
+            let old_claim = before.claims.get(key).filter(|old_claim| old_claim.epoch == claim.epoch);
+            let had_failed = old_claim
+                .and_then(|old_claim| old_claim.failure.as_ref())
                 .is_some_and(|failure| failure.fence || failure.kind != FailureKind::NotRun);
             if !had_failed {
                 let text = format!("{} is to be fenced, since nothing could be run for {}", key.node, key.instance);

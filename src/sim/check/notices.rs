@@ -1,4 +1,4 @@
-//! Checks clones with `notify`: an operation runs only after every copy that can receive a notification was notified.
+//! Checks clones with `notify`: an operation runs only after every reachable replica was notified of it.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
@@ -10,22 +10,22 @@ impl Sim {
         let kind = action.request.kind;
         let request = action.request;
         let resource = &request.instance.resource;
-        let me = action.key.node.clone();
+        let acting_node = action.key.node.clone();
         if kind == ActionKind::Notify {
             let Some((NotifyPhase::Before, operation)) =
                 request.notice.as_ref().and_then(|notice| notice.announced_action)
             else {
                 return;
             };
-            self.checker.notified_nodes.entry((resource.clone(), operation)).or_default().insert(me);
+            self.checker.notified_nodes.entry((resource.clone(), operation)).or_default().insert(acting_node);
             return;
         }
         // Operations that began without a quorum, or before the feature level was raised, need no notification.
         let Some((notice_id, notice)) = action.local_state.notice_of(kind, &action.key) else { return };
         let is_stop_or_demote = matches!(kind, ActionKind::Stop | ActionKind::Demote);
         if notice.stage == NoticeStage::Before && is_stop_or_demote {
-            // The stop was requested before its notification was announced, and was committed late. It is allowed,
-            // because the log never refuses to end a claim.
+            // The stop was proposed before the notification began, and was committed late. This is allowed, because the
+            // log never refuses a step that ends a claim.
             return;
         }
         if notice.stage == NoticeStage::Before {
@@ -33,19 +33,20 @@ impl Sim {
             return self.report_violation(Invariant::Notices, message);
         }
         let notified = self.checker.notified_nodes.get(&(resource.clone(), kind)).cloned().unwrap_or_default();
-        let missed = notice.copies.active.iter().find(|(id, node)| {
+        let unnotified_replica = notice.copies.active.iter().find(|(id, node)| {
             let key = ClaimKey { instance: id.clone(), node: node.clone() };
-            self.could_answer(&key, notice_id) && !notified.contains(node)
+            self.could_receive_notification(&key, notice_id) && !notified.contains(node)
         });
-        if let Some((id, node)) = missed {
+        if let Some((id, node)) = unnotified_replica {
             let message = format!("{}, but {id} on {node} was never told", action.description);
             self.report_violation(Invariant::Notices, message);
         }
         self.stats.notified_ops += 1;
     }
 
-    /// Whether an instance was able to answer during the whole time since the announcement of a notice.
-    fn could_answer(&self, key: &ClaimKey, notice_id: Epoch) -> bool {
+    /// Whether an instance could have received a notification: it was running on an online node for as long as the
+    /// notification was pending.
+    fn could_receive_notification(&self, key: &ClaimKey, notice_id: Epoch) -> bool {
         let states_with_notice = self.states.iter().rev().skip_while(|state| !state.notices.contains_key(&notice_id));
         states_with_notice.take_while(|state| state.notices.contains_key(&notice_id)).all(|state| {
             state.claims.get(key).is_some_and(|claim| claim.is_running())

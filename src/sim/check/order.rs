@@ -11,7 +11,8 @@ use std::fmt;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct StartPrerequisite {
     resource: ResourceId,
-    /// True: a copy of the resource must be promoted. False: the resource must run, and it is no clone.
+    /// If true, a replica of the resource must be promoted. If false, the resource must be running, and it is not a
+    /// clone.
     must_be_promoted: bool,
 }
 
@@ -21,9 +22,9 @@ impl fmt::Display for StartPrerequisite {
     }
 }
 
-/// The conditions for the start of a resource: the earlier members of its group run, and the first resources of its
-/// required orders run or are promoted. Does not check orders on the start of a clone: such a start waits for a copy on
-/// the same node, or for all copies.
+/// What must hold before a resource starts. The earlier members of its group must run, and the `first` resource of each
+/// required order must run or be promoted. Orders that wait for the start of a clone are left out, because they may
+/// wait for one local replica or for all replicas.
 fn start_prerequisites(spec: &Spec, resource: &ResourceId) -> Vec<StartPrerequisite> {
     let mut prerequisites: Vec<StartPrerequisite> = Vec::new();
     for group in spec.groups.values() {
@@ -72,16 +73,16 @@ impl Sim {
         }
     }
 
-    /// Checks the order for a stop or a demotion. Without a quorum, only services on the same host count, as far as the
-    /// host knows them.
+    /// Checks that a service is not stopped or demoted while a service that depends on it still runs. For an isolated
+    /// host, the check uses the state that this host knows.
     pub(super) fn check_stop_order(&mut self, action: &CheckedAction<'_>) {
         let state = if action.is_isolated { &action.local_state } else { &action.committed_state };
         let Some(spec) = state.spec() else { return };
         let resource = &action.request.instance.resource;
         let is_promoted =
             self.hosts[action.host].services.get(&action.service_id()).is_some_and(|service| service.promoted);
-        // Another node has taken the resource over, and may have failed to run it since. This action only ends it at
-        // its previous place.
+        // Skip the check if the resource is already active on another node. The dependent services then rely on that
+        // node, and this action only cleans up the old one.
         let is_taken_over = state.claims_of(resource).any(|(key, claim)| {
             let is_active =
                 matches!(claim.phase, Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading);
@@ -90,7 +91,8 @@ impl Sim {
         if is_taken_over && !action.is_isolated {
             return;
         }
-        // The log has granted this action under a previous target, whose orders may have been different.
+        // Skip the check if the action was granted under a previous target, whose order constraints may have been
+        // different.
         if let Some(claim) = state.claims.get(&action.key)
             && state.target.as_ref().is_some_and(|target| claim.changed_at < target.accepted_at)
         {
@@ -106,7 +108,7 @@ impl Sim {
             }
             let service_id = resource_service_id(dependent, document);
             for (key, claim) in state.claims_of(dependent) {
-                if self.must_stop_first(action, state, key, claim, &service_id) {
+                if self.should_have_stopped_first(action, state, key, claim, &service_id) {
                     let message = format!("{} although {key} still needs it", action.description);
                     return self.report_violation(Invariant::Order, message);
                 }
@@ -114,8 +116,8 @@ impl Sim {
         }
     }
 
-    /// Whether the order guarantees that this dependent service has stopped before the action begins, and it has not.
-    fn must_stop_first(
+    /// Whether the dependent service with this claim still runs, although it should have been stopped before `action`.
+    fn should_have_stopped_first(
         &self,
         action: &CheckedAction<'_>,
         state: &State,

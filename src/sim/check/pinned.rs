@@ -33,7 +33,8 @@ impl Sim {
         let may_have_reloaded = is_reload_uncertain
             || is_reloading(&action.committed_state, &action.key)
             || is_reloading(&action.local_state, &action.key);
-        // A service that was found running is monitored with the current parameters from git.
+        // If a probe found the service already running, its original parameters are unknown. It is then monitored with
+        // the current parameters from git.
         let was_found_running = action.local_state.claims.get(&action.key).is_some_and(|claim| claim.found_by_probe);
         let has_same_params = service.definition.resource.params == request.definition.resource.params;
         // The cluster does not know the parameters of a service that an admin moved by hand.

@@ -5,8 +5,8 @@ use crate::world::Sim;
 use hafen_model::{ActionKind, QuorumLoss};
 use hafen_state::OverrideKind;
 
-/// The time in which a node without a majority must stop the services that need one, ms. It covers the detection, and
-/// stops of three seconds each for three services that depend on each other.
+/// The time within which a node without a majority must stop the services that need a quorum, in ms. It allows for
+/// detecting the loss, and for three dependent services that take three seconds each to stop.
 const STOP_DEADLINE_MS: u64 = 14_000;
 
 impl Sim {
@@ -31,28 +31,29 @@ impl Sim {
                 own_node.is_some_and(|node| node.incarnation == daemon.incarnation)
             });
             if !has_joined {
-                // A daemon touches no service before it has joined, so the time counts from its join.
+                // A daemon manages no services until it has joined the cluster, so restart the deadline.
                 self.checker.without_majority_since.insert(host, self.now);
                 continue;
             }
-            let since = *self.checker.without_majority_since.entry(host).or_insert(self.now);
-            self.hosts[host].exempt_recently_moved(since);
+            let majority_lost_at = *self.checker.without_majority_since.entry(host).or_insert(self.now);
+            self.hosts[host].exempt_recently_moved(majority_lost_at);
             let in_maintenance = self.hosts[host].daemon.as_ref().is_some_and(|daemon| {
                 let overrides = &self.states[daemon.state_index].overrides;
                 overrides.values().any(|entry| matches!(entry.kind, OverrideKind::Maintenance))
             });
             if in_maintenance {
-                // During maintenance a daemon stops nothing, so the time counts from when it learns of the end.
+                // A daemon stops nothing during maintenance, so restart the deadline.
                 self.checker.without_majority_since.insert(host, self.now);
                 continue;
             }
-            if self.now - since <= STOP_DEADLINE_MS || self.hosts[host].is_exempt() {
+            if self.now - majority_lost_at <= STOP_DEADLINE_MS || self.hosts[host].is_exempt() {
                 continue;
             }
             let machine = &self.hosts[host];
-            // If one service keeps running without a quorum, the others may stay too, because it may need them.
+            // Skip the check if a service on this host may keep running without a quorum. The other services may then
+            // keep running too, because it may depend on them.
             if machine.services.values().any(|service| service.definition.resource.quorum_loss != QuorumLoss::Stop)
-                || self.has_claim_without_quorum(host)
+                || self.has_claim_surviving_quorum_loss(host)
             {
                 continue;
             }
@@ -65,22 +66,25 @@ impl Sim {
                 && !is_daemon_new
                 && !has_unreliable_stop
             {
-                let message =
-                    format!("{service_id} runs on n{} after {} ms without a quorum", host + 1, self.now - since);
+                let message = format!(
+                    "{service_id} runs on n{} after {} ms without a quorum",
+                    host + 1,
+                    self.now - majority_lost_at
+                );
                 self.report_violation(Invariant::Quorum, message);
             }
         }
     }
 
     fn hears_majority(&self, host: usize) -> bool {
-        let heard = self
+        let reachable_voters = self
             .voters()
             .filter(|voter| *voter == host || (self.heartbeats_reach(*voter, host) && self.is_awake(*voter)));
-        self.is_majority(heard.count())
+        self.is_majority(reachable_voters.count())
     }
 
-    /// Whether a host knows of an own claim on a resource that keeps running without a quorum.
-    fn has_claim_without_quorum(&self, host: usize) -> bool {
+    /// Whether a host, by its local state, holds a claim on a resource whose `quorumLoss` policy is not `Stop`.
+    fn has_claim_surviving_quorum_loss(&self, host: usize) -> bool {
         let machine = &self.hosts[host];
         let Some(daemon) = &machine.daemon else { return false };
         let local_state = &self.states[daemon.state_index];

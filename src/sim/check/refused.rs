@@ -4,7 +4,8 @@ use super::Invariant;
 use crate::world::Sim;
 use hafen_state::{Entry, Refusal, State};
 
-/// More refused entries than this in one second mean that a node proposes in a loop.
+/// The maximum number of refused log entries per second. A higher rate means that a node retries a proposal in a busy
+/// loop.
 const MAX_REFUSALS_PER_SECOND: u32 = 40;
 
 impl Sim {

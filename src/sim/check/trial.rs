@@ -1,5 +1,5 @@
-//! Checks that the cluster returns from a bad commit only to a good one, and follows the bad one again only on an
-//! explicit request.
+//! Checks that a rollback goes only to the last good commit, and that a rolled-back commit becomes the target again
+//! only on explicit request.
 
 use super::{Invariant, accepted_commands};
 use crate::world::Sim;
@@ -7,7 +7,7 @@ use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Command, Entry, Refusal, State};
 
 impl Sim {
-    pub(super) fn check_trial(
+    pub(super) fn check_target_change(
         &mut self,
         before: &State,
         state: &State,

@@ -19,33 +19,38 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The number of different clusters of this kind.
+/// The number of different clusters that the schedules with changing manifests use.
 const CLUSTER_VARIANTS: u64 = 12;
-/// By this time, ms, the database has a primary and a replica that is in sync.
+/// The simulated time in ms by which the database has a primary and a replica that is in sync.
 const IN_SYNC_BY_MS: u64 = FIRST_FAULT_MS + 2_500;
-/// The services of the cluster, by the parameter that they keep under every name.
+/// The service id of the database. Like the ids below, it is the resource's `state` parameter, which stays the same
+/// when a commit renames the resource.
 const DATABASE_ID: &str = "/run/pg";
 const GROUP_MEMBER_IDS: [&str; 2] = ["/run/app", "/run/vip"];
 const STANDALONE_ID: &str = "/run/cron";
 const STANDALONE_CONF: &str = "/etc/cron.conf";
 
-/// One change in a commit. Each one toggles, so that any number of them can follow each other.
+/// One change that a simulated commit makes to the manifests. Applying the same change again undoes it, so changes can
+/// be combined in any order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ManifestChange {
     RenameDatabase,
     RenameClone,
     RenameGroup,
+    /// Renames the first member of the group.
     RenameMember,
     /// Renames the service that is in no group.
     RenameLoner,
     /// The last member leaves the group, or joins it again.
     Regroup,
+    /// Removes the service that is in no group, or adds it again.
     RemoveLoner,
     RemoveDatabase,
     /// The database loses its `promoteIf` and `rejoin`, or gets them back.
     DropPromoteIf,
+    /// Changes a parameter of the first member of the group.
     Parameters,
-    /// Adds or removes more services than one commit may stop.
+    /// Adds or removes three services, which is more than `maxRemovals` allows one commit to remove.
     AddServices,
 }
 
@@ -65,7 +70,7 @@ impl ManifestChange {
     ];
 }
 
-/// The manifests: what every commit keeps, and which changes are in effect.
+/// The simulated manifests: a base spec that no commit changes, and the changes that commits have applied to it.
 #[derive(Debug, Clone)]
 pub struct SimManifests {
     base: Spec,
@@ -117,8 +122,8 @@ impl SimManifests {
         builder.spec
     }
 
-    /// The `promoteIf` and `rejoin` of the database, and a Files document with the configuration of the standalone
-    /// service.
+    /// Builds the file sets: one with the database's `promoteIf` and `rejoin` commands, and one with the configuration
+    /// file of the standalone service.
     fn file_sets(&self, spec: &Spec) -> FileSets {
         let mut sets = template_facts(spec, &BTreeMap::new());
         for (name, resource) in &spec.resources {
@@ -202,12 +207,12 @@ pub fn commit_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(seed);
     let variant = rng.range(0, CLUSTER_VARIANTS);
     let spec = cluster_spec(variant);
-    let mut at = IN_SYNC_BY_MS;
+    let mut fault_at_ms = IN_SYNC_BY_MS;
     let mut faults = Vec::new();
     for _ in 0..rng.range(1, 6) {
-        at += rng.range(50, 3_000);
-        for (delay_ms, fault) in random_episode(&spec, &mut rng) {
-            faults.push(PlannedFault { at_ms: at + delay_ms, fault });
+        fault_at_ms += rng.range(50, 3_000);
+        for (delay_ms, fault) in random_fault_sequence(&spec, &mut rng) {
+            faults.push(PlannedFault { at_ms: fault_at_ms + delay_ms, fault });
         }
     }
     Schedule {
@@ -228,13 +233,13 @@ fn override_fault(scope: OverrideScope, kind: OverrideKind, rng: &mut Rng) -> Fa
     Fault::Override { scope, kind, duration_ms: rng.range(3_000, 14_000) }
 }
 
-/// A few faults that belong together, each with its delay in ms.
-fn random_episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
+/// Picks a random sequence of related faults. Each fault comes with its delay in ms from the start of the sequence.
+fn random_fault_sequence(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let host_count = spec.nodes.len();
     let delay = rng.range(100, 4_000);
     let resource = ResourceId::new(*rng.pick(&["pg", "pgs", "shop", "app", "vip", "cron"]));
     match rng.range(0, 12) {
-        0 | 1 => primary_loss_episode(host_count, rng),
+        0 | 1 => primary_loss_faults(host_count, rng),
         2 => vec![
             (0, override_fault(OverrideScope::Resource(resource), OverrideKind::Maintenance, rng)),
             (delay, random_commit(rng)),
@@ -267,22 +272,30 @@ fn random_episode(spec: &Spec, rng: &mut Rng) -> Vec<(u64, Fault)> {
         }
         8 => vec![(0, random_commit(rng))],
         _ => match random_fault(spec, &BTreeMap::new(), host_count, rng) {
-            // These change the manifests of other clusters.
-            Fault::PushParams { .. } | Fault::PushHigherCloneMax => vec![(0, random_commit(rng))],
+            // These faults edit the spec directly, which does not work with [`SimManifests`]. Use a random commit
+            // instead.
+            Fault::ParameterChangePushed { .. } | Fault::HigherCloneMaxPushed => vec![(0, random_commit(rng))],
             other => vec![(0, other)],
         },
     }
 }
 
 /// A replica falls behind in one of several ways. Then the primary is lost, or a commit stops it.
-fn primary_loss_episode(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
+fn primary_loss_faults(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
     let lag_ms = rng.range(1_000, 22_000);
-    let ms = lag_ms + rng.range(3_000, 8_000);
+    let lag_duration_ms = lag_ms + rng.range(3_000, 8_000);
     let mut faults = match rng.range(0, 5) {
-        0 => vec![(0, Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: ms })],
+        0 => vec![(0, Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: lag_duration_ms })],
         1 => vec![
             (0, Fault::Isolated { host: 1, duration_ms: lag_ms }),
-            (0, Fault::DeviceMisbehaves { host: 1, mode: crate::world::agents::Behavior::Fails, duration_ms: lag_ms }),
+            (
+                0,
+                Fault::DeviceMisbehaves {
+                    host: 1,
+                    behavior: crate::world::agents::Behavior::Fails,
+                    duration_ms: lag_ms,
+                },
+            ),
         ],
         2 => vec![
             (0, Fault::Commit(vec![ManifestChange::DropPromoteIf])),
@@ -291,7 +304,7 @@ fn primary_loss_episode(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
         3 => vec![(0, Fault::Move { resource: "pgs".into(), host: 1 })],
         _ => Vec::new(),
     };
-    faults.push((rng.range(0, 2_000), Fault::ReplicasLag { duration_ms: ms, hangs: rng.one_in(3) }));
+    faults.push((rng.range(0, 2_000), Fault::ReplicasLag { duration_ms: lag_duration_ms, hangs: rng.one_in(3) }));
     let downtime_ms = rng.range(3_000, 12_000);
     let primary_loss = match rng.range(0, 6) {
         0 => Fault::Commit(vec![ManifestChange::RenameDatabase]),
@@ -309,25 +322,25 @@ fn primary_loss_episode(host_count: usize, rng: &mut Rng) -> Vec<(u64, Fault)> {
 impl Sim {
     /// Pushes a commit with these changes.
     pub fn commit_changes(&mut self, changes: &[ManifestChange]) {
-        let mut next = self.manifests.clone().unwrap_or_else(|| SimManifests::new(&self.spec));
-        next.previous_changes.clone_from(&next.changes);
-        next.changes.extend(changes);
-        self.push_manifests(next);
+        let mut next_manifests = self.manifests.clone().unwrap_or_else(|| SimManifests::new(&self.spec));
+        next_manifests.previous_changes.clone_from(&next_manifests.changes);
+        next_manifests.changes.extend(changes);
+        self.push_manifests(next_manifests);
     }
 
     /// Pushes a commit that undoes the last one.
     pub fn revert_last_commit(&mut self) {
-        let Some(mut next) = self.manifests.clone() else { return };
-        std::mem::swap(&mut next.changes, &mut next.previous_changes);
-        self.push_manifests(next);
+        let Some(mut next_manifests) = self.manifests.clone() else { return };
+        std::mem::swap(&mut next_manifests.changes, &mut next_manifests.previous_changes);
+        self.push_manifests(next_manifests);
     }
 
     /// Pushes these manifests, unless the cluster would refuse them.
-    fn push_manifests(&mut self, next: SimManifests) {
-        let spec = next.spec();
+    fn push_manifests(&mut self, next_manifests: SimManifests) {
+        let spec = next_manifests.spec();
         if self.passes_target_check(&spec) {
             self.spec = spec;
-            self.manifests = Some(next);
+            self.manifests = Some(next_manifests);
             self.push();
         }
     }
@@ -339,11 +352,11 @@ impl Sim {
             proposer: None,
             now_ms: 0,
         };
-        let answer = check_target(proposal, self.newest_state());
-        if let Err(refusal) = &answer {
+        let check_result = check_target(proposal, self.newest_state());
+        if let Err(refusal) = &check_result {
             self.trace_notable(|| format!("it is refused: {refusal}"));
         }
-        answer.is_ok()
+        check_result.is_ok()
     }
 
     /// An operator runs `hafen rollback`.
@@ -359,7 +372,8 @@ impl Sim {
         }
     }
 
-    /// Gives up commits that were accepted one by one, but that the log refuses together because one of them got lost.
+    /// Resets the spec to the current target if the log would refuse its renames. This happens when several commits
+    /// were each valid, but one of them got lost.
     pub fn drop_refused_commits(&mut self) {
         let state = Arc::clone(self.newest_state());
         if let Some(spec) = state.spec()
@@ -380,10 +394,14 @@ impl Sim {
         let on_disk = machine.disk.memory.read_by_prefix(STANDALONE_CONF);
         let is_running = machine.services.get(STANDALONE_ID).is_some_and(|service| !service.is_outside_control());
         match request.kind {
-            ActionKind::Start if !is_running => _ = machine.disk.last_read.insert(resource.clone(), on_disk),
+            ActionKind::Start if !is_running => _ = machine.disk.last_read_config.insert(resource.clone(), on_disk),
             ActionKind::Stop
                 if is_running
-                    && machine.disk.last_read.get(resource).is_some_and(|read_at_start| *read_at_start != on_disk) =>
+                    && machine
+                        .disk
+                        .last_read_config
+                        .get(resource)
+                        .is_some_and(|read_at_start| *read_at_start != on_disk) =>
             {
                 self.report_violation(
                     Invariant::Files,
@@ -394,7 +412,7 @@ impl Sim {
         }
     }
 
-    /// The service that a resource of the first commit runs, whatever its name is now.
+    /// The service id of a resource, looked up by the name that the resource had in the first commit.
     pub fn original_service_id(&self, name: &ResourceId) -> Option<crate::world::agents::ServiceId> {
         let first_spec = SimManifests::new(&self.spec).spec();
         first_spec.resources.get(name).map(|resource| resource_service_id(name, resource))

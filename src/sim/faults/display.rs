@@ -8,7 +8,7 @@ impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::PowerCut { host, duration_ms } => {
-                write!(f, "{} loses its power{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} loses its power{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::PrimaryPowerCut { duration_ms } => write!(f, "the primary loses its power for {duration_ms} ms"),
             Self::AllPowerCut { duration_ms } => {
@@ -19,13 +19,13 @@ impl fmt::Display for Fault {
             }
             Self::DaemonRestart { host } => write!(f, "the daemon of {} is restarted", HostName(*host)),
             Self::MachinePaused { host, duration_ms } => {
-                write!(f, "{} stands still{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} stands still{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::DaemonStalled { host, duration_ms } => {
-                write!(f, "the daemon of {} stands still{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "the daemon of {} stands still{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::Isolated { host, duration_ms } => {
-                write!(f, "{} loses its network{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} loses its network{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::LinkCut { host, other, both_directions: true, duration_ms } => {
                 write!(
@@ -33,7 +33,7 @@ impl fmt::Display for Fault {
                     "the link between {} and {} is cut{}",
                     HostName(*host),
                     HostName(*other),
-                    Lasting(*duration_ms)
+                    DurationSuffix(*duration_ms)
                 )
             }
             Self::LinkCut { host, other, both_directions: false, duration_ms } => {
@@ -42,25 +42,30 @@ impl fmt::Display for Fault {
                     "nothing comes through from {} to {}{}",
                     HostName(*host),
                     HostName(*other),
-                    Lasting(*duration_ms)
+                    DurationSuffix(*duration_ms)
                 )
             }
             Self::Partition { side_mask, duration_ms } => {
-                write!(f, "the network splits{} (sides {:b})", Lasting(*duration_ms), side_mask & 0x1FF)
+                write!(f, "the network splits{} (sides {:b})", DurationSuffix(*duration_ms), side_mask & 0x1FF)
             }
             Self::InboundBlocked { host, duration_ms } => {
-                write!(f, "{} receives nothing{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} receives nothing{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::PacketLoss { percent, duration_ms } => {
-                write!(f, "{percent} % of all messages are lost{}", Lasting(*duration_ms))
+                write!(f, "{percent} % of all messages are lost{}", DurationSuffix(*duration_ms))
             }
             Self::SlowLinks { host, extra_delay_ms, duration_ms } => {
-                write!(f, "the links of {} are {extra_delay_ms} ms slower{}", HostName(*host), Lasting(*duration_ms))
+                write!(
+                    f,
+                    "the links of {} are {extra_delay_ms} ms slower{}",
+                    HostName(*host),
+                    DurationSuffix(*duration_ms)
+                )
             }
             Self::LeaderStepsDown => write!(f, "the leader steps down"),
             Self::LostReplies { count } => write!(f, "the next {count} answers of the log are lost"),
             Self::DiskStalls { host, duration_ms } => {
-                write!(f, "the disk of {} stalls{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "the disk of {} stalls{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::OldDisk { host, entries, duration_ms } => {
                 write!(
@@ -73,19 +78,19 @@ impl fmt::Display for Fault {
                 write!(f, "the wall clock of {} jumps by {jump_ms} ms", HostName(*host))
             }
             Self::ServiceDies { resource } => write!(f, "{resource} dies"),
-            Self::AgentMisbehaves { host, resource, kind, mode } => {
-                write!(f, "the next {kind} of {resource} on {} will {mode}", HostName(*host))
+            Self::AgentMisbehaves { host, resource, kind, behavior } => {
+                write!(f, "the next {kind} of {resource} on {} will {behavior}", HostName(*host))
             }
             Self::TcpBlocked { host, duration_ms } => {
-                write!(f, "the TCP port of {} is closed{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "the TCP port of {} is closed{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::AgentsUnavailable { host_mask, duration_ms } => {
                 let host_names: Vec<_> =
                     (0..9).filter(|host| (host_mask >> host) & 1 == 1).map(|host| HostName(host).to_string()).collect();
-                write!(f, "no agent can be run on {}{}", host_names.join(", "), Lasting(*duration_ms))
+                write!(f, "no agent can be run on {}{}", host_names.join(", "), DurationSuffix(*duration_ms))
             }
-            Self::DeviceMisbehaves { host, mode, duration_ms } => {
-                write!(f, "the devices of {} {mode}{}", HostName(*host), Lasting(*duration_ms))
+            Self::DeviceMisbehaves { host, behavior, duration_ms } => {
+                write!(f, "the devices of {} {behavior}{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::StartedByHand { host, resource } => {
                 write!(f, "somebody starts {resource} on {} by hand", HostName(*host))
@@ -97,28 +102,33 @@ impl fmt::Display for Fault {
                 write!(f, "a snapshot of {} is made, and restored after {duration_ms} ms", HostName(*host))
             }
             Self::Recover { host, duration_ms } => {
-                write!(f, "{} is made to go on alone; the others are gone{}", HostName(*host), Lasting(*duration_ms))
+                write!(
+                    f,
+                    "{} is made to go on alone; the others are gone{}",
+                    HostName(*host),
+                    DurationSuffix(*duration_ms)
+                )
             }
             Self::BecomesLearner { host, duration_ms } => {
-                write!(f, "{} does not vote{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} does not vote{}", HostName(*host), DurationSuffix(*duration_ms))
             }
-            Self::PushParams { resource } => write!(f, "git changes a parameter of {resource}"),
-            Self::PushRemoval { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
-            Self::PushRename => write!(f, "git renames web"),
-            Self::PushHigherCloneMax => write!(f, "git allows one more copy of each clone"),
-            Self::PushClone { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
+            Self::ParameterChangePushed { resource } => write!(f, "git changes a parameter of {resource}"),
+            Self::ResourceRemovalPushed { duration_ms } => write!(f, "git removes web, for {duration_ms} ms"),
+            Self::ResourceRenamePushed => write!(f, "git renames web"),
+            Self::HigherCloneMaxPushed => write!(f, "git allows one more copy of each clone"),
+            Self::CloneConversionPushed { duration_ms } => write!(f, "git makes a clone of web, for {duration_ms} ms"),
             Self::Override { scope, kind, duration_ms } => {
-                write!(f, "{}{}", DisplayOverride(scope, kind), Lasting(*duration_ms))
+                write!(f, "{}{}", DisplayOverride(scope, kind), DurationSuffix(*duration_ms))
             }
             Self::Guest(fault) => write!(f, "the guest meets {fault:?}"),
             Self::Commit(changes) => write!(f, "a commit has the changes {changes:?}"),
             Self::Revert => write!(f, "a commit undoes the last one"),
             Self::Rollback => write!(f, "an operator rolls back"),
             Self::ReplicasLag { duration_ms, hangs: false } => {
-                write!(f, "the replicas lag{}", Lasting(*duration_ms))
+                write!(f, "the replicas lag{}", DurationSuffix(*duration_ms))
             }
             Self::ReplicasLag { duration_ms, hangs: true } => {
-                write!(f, "the replicas hang{}", Lasting(*duration_ms))
+                write!(f, "the replicas hang{}", DurationSuffix(*duration_ms))
             }
             Self::AcceptLoss => write!(f, "an operator accepts the loss of writes"),
             Self::BrokenAgent { resource, all_actions, duration_ms } => {
@@ -126,11 +136,11 @@ impl fmt::Display for Fault {
                     f,
                     "every {} of {resource} fails{}",
                     if *all_actions { "action" } else { "start" },
-                    Lasting(*duration_ms)
+                    DurationSuffix(*duration_ms)
                 )
             }
             Self::PowerCutWithDevices { host, duration_ms } => {
-                write!(f, "{} and its devices lose their power{}", HostName(*host), Lasting(*duration_ms))
+                write!(f, "{} and its devices lose their power{}", HostName(*host), DurationSuffix(*duration_ms))
             }
             Self::TemplateChange(text) => write!(f, "the templates say `{text}`"),
             Self::DiskFull { host, duration_ms } => {
@@ -142,7 +152,7 @@ impl fmt::Display for Fault {
             Self::Move { resource, host } => write!(f, "{resource} is moved to {}", HostName(*host)),
             Self::Cleanup => write!(f, "failures are cleaned up"),
             Self::FenceRequested { host } => write!(f, "somebody asks for {} to be fenced", HostName(*host)),
-            Self::Leaves { host } => write!(f, "{} is asked to leave", HostName(*host)),
+            Self::LeaveRequested { host } => write!(f, "{} is asked to leave", HostName(*host)),
             Self::Upgrade { host } => write!(f, "{} gets a newer program", HostName(*host)),
         }
     }
@@ -181,10 +191,10 @@ impl fmt::Display for HostName {
     }
 }
 
-/// Shows for how many ms a fault lasts, or nothing if it has no end.
-struct Lasting(u64);
+/// Formats the duration of a fault as " for N ms", or as an empty string if the fault never ends.
+struct DurationSuffix(u64);
 
-impl fmt::Display for Lasting {
+impl fmt::Display for DurationSuffix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if self.0 >= FOREVER_MS {
             return Ok(());

@@ -17,21 +17,24 @@ use recovery::RecoveryStep;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// A fault, or an action of an operator. Times in ms.
+/// Something that the simulation does to the cluster: a failure, or an action of an operator.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Fault {
     Guest(GuestFault),
+    /// A commit makes these changes to the manifests.
     Commit(Vec<ManifestChange>),
     /// A commit undoes the last one.
     Revert,
     /// An operator runs `hafen rollback`.
     Rollback,
-    /// No replica follows its primary. `hangs`: its `promoteIf` does not answer.
+    /// The database replicas stop receiving writes from their primary. If `hangs` is set, their `promoteIf` commands
+    /// hang instead of failing.
     ReplicasLag {
         duration_ms: u64,
         hangs: bool,
     },
-    /// An operator promotes a replica of each database that has no current one online.
+    /// An operator accepts the loss of writes and promotes an outdated replica, for each database that has no
+    /// up-to-date replica online.
     AcceptLoss,
     /// The starts of a resource fail on all hosts. With `all_actions`, all its actions do.
     BrokenAgent {
@@ -46,12 +49,13 @@ pub enum Fault {
     },
     /// A commit changes the templates.
     TemplateChange(String),
-    /// There is no room for files.
+    /// The disk of a host is full, so no configuration file can be written.
     DiskFull {
         host: usize,
         duration_ms: u64,
     },
-    /// The daemon dies, or the machine, after so many steps of its work with files.
+    /// The daemon dies after `steps` more file operations. If `cuts_power` is set, the whole machine loses its power
+    /// instead.
     CrashWhileWriting {
         host: usize,
         steps: u32,
@@ -61,10 +65,11 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    /// The power is cut on each host whose copy of a resource with `promoteIf` is the primary at that time.
+    /// Cuts the power of each host that currently runs the primary of a resource with `promoteIf`.
     PrimaryPowerCut {
         duration_ms: u64,
     },
+    /// All machines lose their power.
     AllPowerCut {
         duration_ms: u64,
     },
@@ -75,14 +80,17 @@ pub enum Fault {
     DaemonRestart {
         host: usize,
     },
+    /// The whole machine is suspended, including its services.
     MachinePaused {
         host: usize,
         duration_ms: u64,
     },
+    /// Only the daemon is suspended. The host's services and agents continue.
     DaemonStalled {
         host: usize,
         duration_ms: u64,
     },
+    /// The host can neither send nor receive messages.
     Isolated {
         host: usize,
         duration_ms: u64,
@@ -114,6 +122,7 @@ pub enum Fault {
         duration_ms: u64,
     },
     LeaderStepsDown,
+    /// The nodes that make the next `count` proposals never learn their outcome.
     LostReplies {
         count: u32,
     },
@@ -121,6 +130,7 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
+    /// The machine loses its power, and boots from an older copy of its disk that lacks the last `entries` log entries.
     OldDisk {
         host: usize,
         entries: usize,
@@ -137,9 +147,9 @@ pub enum Fault {
         host: usize,
         resource: ResourceId,
         kind: ActionKind,
-        mode: Behavior,
+        behavior: Behavior,
     },
-    /// Requests of the log do not reach the host or leave it, but heartbeats do.
+    /// The host's TCP port is blocked in both directions. Raft requests fail, but heartbeats still pass.
     TcpBlocked {
         host: usize,
         duration_ms: u64,
@@ -152,7 +162,7 @@ pub enum Fault {
     },
     DeviceMisbehaves {
         host: usize,
-        mode: Behavior,
+        behavior: Behavior,
         duration_ms: u64,
     },
     StartedByHand {
@@ -164,12 +174,13 @@ pub enum Fault {
         host: usize,
         resource: ResourceId,
     },
-    /// The machine is set back to a snapshot of its memory and disk that is `duration_ms` old.
+    /// A snapshot of the machine's memory and disk is taken now, and restored after `duration_ms`.
     SnapshotRestored {
         host: usize,
         duration_ms: u64,
     },
-    /// An operator continues the cluster on one node alone. The other nodes come back after `duration_ms`.
+    /// An operator runs `hafen recover` on `host`, which continues alone. The other nodes come back after
+    /// `duration_ms`.
     Recover {
         host: usize,
         duration_ms: u64,
@@ -179,15 +190,20 @@ pub enum Fault {
         host: usize,
         duration_ms: u64,
     },
-    PushParams {
+    /// A commit changes a parameter of the resource.
+    ParameterChangePushed {
         resource: ResourceId,
     },
-    PushRemoval {
+    /// A commit removes the resource `web`, and another one adds it again after `duration_ms`.
+    ResourceRemovalPushed {
         duration_ms: u64,
     },
-    PushRename,
-    PushHigherCloneMax,
-    PushClone {
+    /// A commit renames the resource `web`.
+    ResourceRenamePushed,
+    /// A commit allows one more replica of each clone.
+    HigherCloneMaxPushed,
+    /// A commit turns the resource `web` into a clone, and another one reverts that after `duration_ms`.
+    CloneConversionPushed {
         duration_ms: u64,
     },
     /// An operator sets an override, and removes it after `duration_ms`.
@@ -196,17 +212,21 @@ pub enum Fault {
         kind: OverrideKind,
         duration_ms: u64,
     },
+    /// An operator moves the resource to the host.
     Move {
         resource: ResourceId,
         host: usize,
     },
+    /// An operator clears all recorded failures.
     Cleanup,
     FenceRequested {
         host: usize,
     },
-    Leaves {
+    /// An operator asks the node to stop its services and leave.
+    LeaveRequested {
         host: usize,
     },
+    /// The daemon restarts with the newest version of hafen.
     Upgrade {
         host: usize,
     },
@@ -216,9 +236,9 @@ pub enum Fault {
 pub const FOREVER_MS: u64 = 100_000_000;
 
 impl Fault {
-    /// The host whose fencing devices this fault makes report something false.
+    /// If this fault makes the fencing devices of a host report a false power state, returns that host.
     pub fn host_with_lying_devices(&self) -> Option<usize> {
-        let Self::DeviceMisbehaves { host, mode: Behavior::ReportsFalsely, .. } = self else { return None };
+        let Self::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, .. } = self else { return None };
         Some(*host)
     }
 
@@ -240,8 +260,8 @@ impl Fault {
             | Self::DaemonKilled { duration_ms, .. }
             | Self::OldDisk { duration_ms, .. }
             | Self::Recover { duration_ms, .. }
-            | Self::PushRemoval { duration_ms }
-            | Self::PushClone { duration_ms } => *duration_ms,
+            | Self::ResourceRemovalPushed { duration_ms }
+            | Self::CloneConversionPushed { duration_ms } => *duration_ms,
             Self::MachinePaused { duration_ms, .. }
             | Self::DaemonStalled { duration_ms, .. }
             | Self::Isolated { duration_ms, .. }
@@ -265,13 +285,13 @@ impl Fault {
             | Self::AgentMisbehaves { .. }
             | Self::StartedByHand { .. }
             | Self::MovedByHand { .. }
-            | Self::PushParams { .. }
-            | Self::PushRename
-            | Self::PushHigherCloneMax
+            | Self::ParameterChangePushed { .. }
+            | Self::ResourceRenamePushed
+            | Self::HigherCloneMaxPushed
             | Self::Move { .. }
             | Self::Cleanup
             | Self::FenceRequested { .. }
-            | Self::Leaves { .. }
+            | Self::LeaveRequested { .. }
             | Self::Upgrade { .. } => 0,
         }
     }
@@ -344,7 +364,7 @@ impl Sim {
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::EndSlowLinks(host)));
             }
             Fault::LeaderStepsDown => self.drop_leader(),
-            Fault::LostReplies { count } => self.answers_to_lose = count,
+            Fault::LostReplies { count } => self.proposal_replies_to_lose = count,
             Fault::DiskStalls { host, duration_ms } => self.hosts[host].disk_stalled_until = self.now + duration_ms,
             Fault::OldDisk { host, entries, duration_ms } => {
                 self.cut_power(host, duration_ms);
@@ -364,9 +384,9 @@ impl Sim {
                     }
                 }
             }
-            Fault::AgentMisbehaves { host, resource, kind, mode } => {
+            Fault::AgentMisbehaves { host, resource, kind, behavior } => {
                 if let Some(service_id) = self.spec_service_id(&resource) {
-                    self.break_agent(host, service_id, kind, mode);
+                    self.break_agent(host, service_id, kind, behavior);
                 }
             }
             Fault::TcpBlocked { host, duration_ms } => {
@@ -379,8 +399,8 @@ impl Sim {
                     host.exec_fails_until = host.exec_fails_until.max(self.now + duration_ms);
                 }
             }
-            Fault::DeviceMisbehaves { host, mode, duration_ms } => {
-                self.hosts[host].device_behavior = mode;
+            Fault::DeviceMisbehaves { host, behavior, duration_ms } => {
+                self.hosts[host].device_behavior = behavior;
                 self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixDevices(host)));
             }
             Fault::StartedByHand { host, resource } => self.start_by_hand(host, &resource),
@@ -388,41 +408,42 @@ impl Sim {
             Fault::SnapshotRestored { host, duration_ms } => self.snapshot_machine(host, duration_ms),
             Fault::Recover { host, duration_ms } => self.recover_on_one_node(host, duration_ms),
             Fault::BecomesLearner { host, duration_ms } => {
-                if self.hosts[host].is_voter && self.set_vote(host, false) {
+                if self.hosts[host].is_voter && self.set_voter_status(host, false) {
                     self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::RestoreVote(host)));
                 }
             }
-            Fault::PushParams { resource } => {
+            Fault::ParameterChangePushed { resource } => {
                 let unique_value = self.now.to_string();
                 if let Some(resource) = self.spec.resources.get_mut(&resource) {
                     resource.params.insert("size".into(), unique_value);
                 }
                 self.push();
             }
-            Fault::PushRemoval { duration_ms } => {
-                if let Some(removed) = self.remove_web() {
+            Fault::ResourceRemovalPushed { duration_ms } => {
+                if let Some(removed_resource) = self.remove_web() {
                     self.enqueue(
                         duration_ms,
-                        SimEvent::ApplyRecovery(RecoveryStep::AddResource("web".into(), Box::new(removed))),
+                        SimEvent::ApplyRecovery(RecoveryStep::AddResource("web".into(), Box::new(removed_resource))),
                     );
                     self.push();
                 }
             }
-            Fault::PushRename => {
-                if let Some(removed) = self.remove_web() {
-                    self.spec.resources.insert("site".into(), removed);
+            Fault::ResourceRenamePushed => {
+                if let Some(removed_resource) = self.remove_web() {
+                    self.spec.resources.insert("site".into(), removed_resource);
                     self.push();
                 }
             }
-            // Skip this below that feature level: older versions apply the limit under which the copies were granted.
-            Fault::PushHigherCloneMax if self.newest_state().feature_level < SECTIONS_LEVEL => {}
-            Fault::PushHigherCloneMax => {
+            // Skip this fault below `SECTIONS_LEVEL`. Older versions keep applying the clone limit that was valid when
+            // the replicas got their claims.
+            Fault::HigherCloneMaxPushed if self.newest_state().feature_level < SECTIONS_LEVEL => {}
+            Fault::HigherCloneMaxPushed => {
                 for max in self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()) {
                     *max += 1;
                 }
                 self.push();
             }
-            Fault::PushClone { duration_ms } => self.push_clone_of_web(duration_ms),
+            Fault::CloneConversionPushed { duration_ms } => self.push_clone_of_web(duration_ms),
             Fault::Override { scope, kind, duration_ms } => {
                 let scope = match scope {
                     OverrideScope::Resource(name) => OverrideScope::Resource(group_or_self(&self.spec, &name)),
@@ -450,7 +471,7 @@ impl Sim {
             }
             Fault::Cleanup => self.clear_failures(),
             Fault::FenceRequested { host } => self.request_fencing(host),
-            Fault::Leaves { host } => self.send_to_daemon(host, Event::Stop),
+            Fault::LeaveRequested { host } => self.send_to_daemon(host, Event::Stop),
             Fault::Upgrade { host } => {
                 self.hosts[host].feature_level = FEATURE_LEVEL;
                 self.send_to_daemon(host, Event::Restart);
@@ -525,7 +546,7 @@ impl Sim {
         }
     }
 
-    /// The [`ServiceId`] that a resource of the next push runs.
+    /// The [`ServiceId`] of a resource in `self.spec`, which is the spec that the next push sends.
     pub fn spec_service_id(&self, name: &ResourceId) -> Option<ServiceId> {
         self.spec.resources.get(name).map(|resource| resource_service_id(name, resource))
     }
@@ -573,8 +594,9 @@ impl Sim {
         }
     }
 
-    /// Whether a host can be one end of a manual move: no agent works on the service there, and the cluster probes the
-    /// host. It does not probe a node that has no running daemon or must not run resources.
+    /// Whether a host can be the source or destination of a manual migration. No agent may be acting on the service
+    /// there, and the cluster must be able to probe the host. The cluster does not probe a node that has no running
+    /// daemon or may not run resources.
     fn allows_manual_move(&self, host: usize, service_id: &ServiceId) -> bool {
         let machine = &self.hosts[host];
         let Some(node) = self.newest_state().nodes.get(&machine.name) else { return false };
@@ -586,11 +608,11 @@ impl Sim {
     }
 
     fn remove_web(&mut self) -> Option<Resource> {
-        let removed = self.spec.resources.remove("web")?;
+        let removed_resource = self.spec.resources.remove("web")?;
         self.spec.orders.remove("db-web");
         self.spec.colocations.remove("web-with-db");
         self.spec.clones.remove("webs");
-        Some(removed)
+        Some(removed_resource)
     }
 
     fn set_override(&mut self, scope: OverrideScope, kind: OverrideKind) -> bool {
@@ -599,15 +621,15 @@ impl Sim {
         self.submit_as_operator(vec![Command::SetOverride { scope, kind, by, reason, expires_ms: None }])
     }
 
-    /// Removes the chosen overrides. False: no leader received the commands.
+    /// Removes the overrides for which `matches` returns true. Returns false if no leader received the commands.
     pub(super) fn clear_overrides(&mut self, matches: impl Fn(&OverrideScope, &OverrideKind) -> bool) -> bool {
-        let chosen = self
+        let matching_ids = self
             .newest_state()
             .overrides
             .iter()
             .filter(|(_, entry)| matches(&entry.scope, &entry.kind))
             .map(|(id, _)| *id);
-        let commands: Vec<_> = chosen.map(|id| Command::ClearOverride { id, by: "ann".into() }).collect();
+        let commands: Vec<_> = matching_ids.map(|id| Command::ClearOverride { id, by: "ann".into() }).collect();
         commands.is_empty() || self.submit_as_operator(commands)
     }
 
@@ -618,7 +640,7 @@ impl Sim {
         _ = self.submit_as_operator(commands);
     }
 
-    /// Pushes the current content of git as a new commit. Repeats this until the cluster follows it.
+    /// Pushes `self.spec` as a new commit, and repeats the push until it has become the target.
     pub fn push(&mut self) {
         for resource in self.spec.resources.values_mut() {
             shorten_timeouts(resource);
@@ -635,18 +657,18 @@ impl Sim {
         }
         let revision = Revision::new(format!("{:010x}{:030x}", self.last_serial, 0));
         commands.extend(self.promotion_score_commands());
-        let is_current = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
-        // Do not push if the cluster already follows this content, or has returned from it.
-        if is_current || self.newest_state().rollout.matching_hold(&self.spec).is_some() {
+        let is_already_target = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
+        // Do not push if this spec is already the target, or if the cluster has rolled it back.
+        if is_already_target || self.newest_state().rollout.matching_hold(&self.spec).is_some() {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });
         if self.spec.files.is_empty() || self.newest_state().feature_level >= hafen_state::SECTIONS_LEVEL {
             _ = self.submit_as_operator(commands);
         }
-        // The push may get lost with its leader, or another push may replace it. So check again later, and push again
-        // if necessary.
-        self.enqueue(1_000, SimEvent::PushSpec);
+        // The push is lost if the leader fails, or another push may replace it. So check again later, and push again if
+        // necessary.
+        self.enqueue(1_000, SimEvent::PushPendingSpec);
     }
 
     /// The promotion scores that the agents of promotable resources report for each node.
@@ -663,8 +685,9 @@ impl Sim {
         commands
     }
 
-    /// The hosts that should take part in the cluster and have another membership than this one.
-    pub fn hosts_not_in(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
+    /// The hosts whose membership differs from `membership`, with their actual membership. Excluded and permanently
+    /// lost hosts are left out.
+    pub fn hosts_with_other_membership(&self, membership: Membership) -> BTreeMap<&NodeId, Option<Membership>> {
         let mut hosts = BTreeMap::new();
         for host in &self.hosts {
             let actual = self.newest_state().nodes.get(&host.name).map(|node| node.membership);

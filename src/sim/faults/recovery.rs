@@ -6,10 +6,11 @@ use crate::world::{Sim, SimEvent};
 use hafen_model::*;
 use hafen_state::{Command, OverrideKind, OverrideScope};
 
-/// In one seed of this many, a machine is lost for good when the faults end. The others must continue without it.
+/// In one of this many runs, a machine is lost permanently when the faults end. The other nodes must continue without
+/// it.
 const PERMANENT_LOSS_ONE_IN: u64 = 4;
 
-/// Something that is undone or completed later.
+/// A delayed step that undoes or completes an earlier fault.
 #[derive(Debug, Clone)]
 pub enum RecoveryStep {
     RestoreLinks(Vec<(usize, usize)>),
@@ -22,11 +23,14 @@ pub enum RecoveryStep {
     ClearOverride(OverrideScope, OverrideKind),
     ClearAllOverrides,
     AddResource(ResourceId, Box<Resource>),
+    /// A commit turns the clone of `web` back into a single resource.
     RemoveClone,
+    /// An operator clears failures, and resolves everything else that needs manual action.
     Cleanup,
-    /// Sets a machine back to a snapshot.
+    /// Restores a machine's memory and disk from a snapshot.
     RestoreSnapshot(usize, MachineSnapshot),
-    /// An operator states that the other nodes are off.
+    /// Completes a `hafen recover`: the operator declares all other nodes off. The fields are the surviving host and
+    /// the log's new generation.
     ConfirmOthersOff(usize, u64),
     /// Makes a learner a voter again.
     RestoreVote(usize),
@@ -80,7 +84,7 @@ impl Sim {
             RecoveryStep::RestoreSnapshot(host, snapshot) => self.restore_machine(host, snapshot),
             RecoveryStep::ConfirmOthersOff(host, generation) => self.confirm_others_off(host, generation),
             RecoveryStep::RestoreVote(host) => {
-                if self.hosts[host].exclusion.is_none() && !self.set_vote(host, true) {
+                if self.hosts[host].exclusion.is_none() && !self.set_voter_status(host, true) {
                     self.enqueue(500, SimEvent::ApplyRecovery(RecoveryStep::RestoreVote(host)));
                 }
             }
@@ -95,8 +99,8 @@ impl Sim {
         }
     }
 
-    /// An operator switches on the hosts that stayed off, for example because they were fenced late or repeatedly, or
-    /// because the executor is gone. The operator also restarts a boot that a device wrongly reported as off.
+    /// Simulates an operator who switches on the hosts that fencing has left off, for example because the node that
+    /// should switch them on is gone. The operator also reboots a running host that a device wrongly reported as off.
     fn restart_stranded_hosts(&mut self) {
         for host in 0..self.hosts.len() {
             let machine = &self.hosts[host];
@@ -126,8 +130,8 @@ impl Sim {
         }
     }
 
-    /// Whether the cluster can continue without this host: the other voters are a majority that has all committed
-    /// entries, another node may run resources, and the host can be proven off.
+    /// Whether the cluster can continue without this host. The other voters with an intact log must form a majority,
+    /// another node must be able to run resources, and the host must be fenceable.
     pub(crate) fn is_dispensable(&self, host: usize) -> bool {
         let name = &self.hosts[host].name;
         let other_voters = self.voters().filter(|voter| *voter != host);
@@ -138,8 +142,9 @@ impl Sim {
             && self.can_be_proven_off(host)
     }
 
-    /// Whether a host can be proven off without an operator. The cluster does not use devices that reported something
-    /// false. A lease counts only if the boot has armed its watchdog and is not about to withdraw that report.
+    /// Whether the cluster can prove a host off without an operator. It does not use fencing devices that have reported
+    /// a false state. Fencing by watchdog works only if the current boot has reported an armed watchdog and is not
+    /// withdrawing that report.
     fn can_be_proven_off(&self, host: usize) -> bool {
         let name = &self.hosts[host].name;
         let node = self.newest_state().nodes.get(name);
@@ -164,7 +169,7 @@ impl Sim {
         self.cut_links.clear();
         self.tcp_cut_links.clear();
         self.lossy_links.clear();
-        self.answers_to_lose = 0;
+        self.proposal_replies_to_lose = 0;
         self.end_file_faults();
         self.maybe_lose_host();
         for host in 0..self.hosts.len() {
@@ -186,7 +191,7 @@ impl Sim {
             self.enqueue(delay, SimEvent::ApplyRecovery(RecoveryStep::Cleanup));
             self.enqueue(delay + 10, SimEvent::ApplyRecovery(RecoveryStep::ClearAllOverrides));
             // An earlier push that was still in progress may have replaced this content, so push again.
-            self.enqueue(delay + 20, SimEvent::PushSpec);
+            self.enqueue(delay + 20, SimEvent::PushPendingSpec);
         }
     }
 }

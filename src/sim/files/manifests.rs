@@ -1,8 +1,10 @@
 //! The services with files of a simulated cluster, and the faults that concern them.
 //!
-//! `dir` is a pair with roles. `site` runs once and reloads. `hosts` is on every node, and names the primary of `dir`.
+//! There are three file sets. `dir` belongs to a promotable clone with two replicas. `site` belongs to a single service
+//! that reloads on changes. `hosts` is installed on every node, and contains the name of the node with the primary of
+//! `dir`.
 
-use super::set_dir;
+use super::file_set_dir;
 use crate::build::SimSpecBuilder;
 use crate::faults::Fault;
 use crate::rng::Rng;
@@ -19,12 +21,12 @@ const TEMPLATES: [(&str, &str); 3] = [
     ("site", "{{ node.name }}"),
     ("hosts", "{{ service('dir').node.name }}"),
 ];
-/// The template that all sets have, and that commits change.
+/// The name of the template that all file sets use. Simulated commits change its text.
 const SHARED_TEMPLATE: &str = "edition";
-/// One schedule with files in so many loses two primaries in a row.
+/// In one of this many schedules with file sets, two primaries fail shortly after each other.
 const TWO_FAILOVERS_ONE_IN: u64 = 5;
 
-pub fn set_ids() -> [FileSetId; 3] {
+pub fn file_set_ids() -> [FileSetId; 3] {
     [FileSetId::Resource("dir".into()), FileSetId::Resource("site".into()), FileSetId::Files("hosts".into())]
 }
 
@@ -46,7 +48,7 @@ pub fn add_file_services(spec: Spec) -> Spec {
     builder.spec
 }
 
-/// Changes a file of each set.
+/// Rebuilds the file sets of `spec` with a new text for the shared template. This changes one file in every file set.
 pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
     let mut file_sets = template_facts(spec, &BTreeMap::new());
     file_sets.templates = TEMPLATES
@@ -54,19 +56,19 @@ pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
         .chain([&(SHARED_TEMPLATE, shared_text)])
         .map(|(name, text)| ((*name).into(), format!("{text}\n")))
         .collect();
-    for id in set_ids() {
+    for id in file_set_ids() {
         let eligible_nodes = match id.resource() {
             Some(resource) => file_sets.services.get(resource).map(|service| service.eligible_nodes.clone()),
             None => Some(spec.nodes.keys().cloned().collect()),
         };
         let Some(eligible_nodes) = eligible_nodes else { continue };
-        let dir = set_dir(&id);
+        let dir = file_set_dir(&id);
         let files =
             [(format!("{dir}1"), file_source(SHARED_TEMPLATE)), (format!("{dir}2"), file_source(id.name()))].into();
         let command = vec![dir];
         let promotable = id.name() == "dir";
         let role_command = if promotable { Some(command.clone()) } else { None };
-        let set = FileSet {
+        let file_set = FileSet {
             parts: vec![FileSetPart { files, check: Some(command.clone()), ..FileSetPart::default() }],
             promotable,
             promote_if: role_command.clone(),
@@ -75,7 +77,7 @@ pub fn set_template_text(spec: &mut Spec, shared_text: &str) {
             eligible_nodes: eligible_nodes.into_iter().map(|node| (node, Vec::new())).collect(),
             ..FileSet::default()
         };
-        file_sets.sets.insert(id, set);
+        file_sets.sets.insert(id, file_set);
     }
     assert!(analyze_file_sets(&mut file_sets).values().all(Result::is_ok), "the templates are right");
     spec.files = Arc::new(file_sets);
@@ -85,7 +87,7 @@ fn file_source(template: &str) -> FileSource {
     FileSource { template: template.into(), ..FileSource::default() }
 }
 
-/// Lets the sets follow other changes of the spec.
+/// Rebuilds the file sets after other parts of the spec have changed, such as its nodes or resources.
 pub fn refresh_file_sets(spec: &mut Spec) {
     if let Some(shared_text) = spec.files.templates.get(SHARED_TEMPLATE).cloned() {
         set_template_text(spec, shared_text.trim_end());
@@ -103,7 +105,8 @@ pub fn has_bad_template(spec: &Spec) -> bool {
         .is_some_and(|text| text.contains(FAILS_CHECK_MARKER) || text.contains(FAILS_READER_MARKER))
 }
 
-/// What the files of a set must say on a node, worked out without the renderer. None: there is no primary to name.
+/// The expected content of a file set on a node, computed independently of the template renderer. `None` if the file
+/// set refers to a primary and there is none.
 pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeId) -> Option<String> {
     if spec.files.sets.get(id).is_none_or(|set| !set.eligible_nodes.contains_key(node)) {
         return Some(String::new());
@@ -118,15 +121,15 @@ pub fn expected_content(spec: &Spec, state: &State, id: &FileSetId, node: &NodeI
     Some(format!("{}{node_text}\n", spec.files.templates[SHARED_TEMPLATE]))
 }
 
-/// Faults between two times.
+/// Picks random faults that affect file sets, at times between `from` and `to` (in ms).
 pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut Rng) -> Vec<PlannedFault> {
     let mut faults = Vec::new();
-    for number in 0..rng.range(1, 7) {
+    for fault_number in 0..rng.range(1, 7) {
         let host = rng.index_below(host_count);
         let at = rng.range(from, to);
         let fault = match rng.range(0, 10) {
-            0 => Fault::TemplateChange(format!("{FAILS_CHECK_MARKER} {number}")),
-            1 => Fault::TemplateChange(format!("{FAILS_READER_MARKER} {number}")),
+            0 => Fault::TemplateChange(format!("{FAILS_CHECK_MARKER} {fault_number}")),
+            1 => Fault::TemplateChange(format!("{FAILS_READER_MARKER} {fault_number}")),
             2 => Fault::TemplateChange("first".into()),
             3 => Fault::DiskFull { host, duration_ms: rng.range(500, 9_000) },
             4 => Fault::Move { resource: rng.pick(&["dir", "site"]).to_string().into(), host },
@@ -135,7 +138,7 @@ pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut R
                 let crash =
                     Fault::CrashWhileWriting { host, steps: rng.range(1, 40) as u32, cuts_power: rng.one_in(3) };
                 faults.push(PlannedFault { at_ms: at, fault: crash });
-                Fault::TemplateChange(format!("good {number}"))
+                Fault::TemplateChange(format!("good {fault_number}"))
             }
         };
         faults.push(PlannedFault { at_ms: at, fault });

@@ -17,34 +17,37 @@ use hafen_reconcile::Event;
 use hafen_state::State;
 use std::collections::BTreeMap;
 
-/// The files of a host.
+/// The simulated disk of a host, with its rendered configuration files.
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk {
     pub memory: InMemoryFileHost,
+    /// The simulated time until which the disk is full.
     pub full_until: u64,
-    /// When the steps of `memory` are used up, the machine dies, and not only its daemon.
+    /// What happens when `memory.steps_left` reaches zero: if true, the machine loses its power; if false, only the
+    /// daemon dies.
     pub cuts_power: bool,
-    /// What each service read last.
-    pub last_read: BTreeMap<ResourceId, String>,
+    /// The content of its configuration files that each service read most recently.
+    pub last_read_config: BTreeMap<ResourceId, String>,
 }
 
-/// The directory of the files of a set.
-pub fn set_dir(set: &FileSetId) -> String {
-    format!("/etc/{}/", set.name())
+/// The directory that holds the files of a file set.
+pub fn file_set_dir(file_set: &FileSetId) -> String {
+    format!("/etc/{}/", file_set.name())
 }
 
 impl Sim {
-    /// None: the daemon died during this work.
+    /// Runs `work` on the simulated disk of a host. Returns `None` if an injected fault killed the daemon during the
+    /// work.
     fn with_disk<T>(&mut self, host: usize, work: impl FnOnce(&mut InMemoryFileHost) -> T) -> Option<T> {
         let disk = &mut self.hosts[host].disk;
         disk.memory.is_full = disk.full_until > self.now;
         let result = work(&mut disk.memory);
-        let died = disk.memory.steps_left.take_if(|steps| *steps == 0).is_some();
+        let has_daemon_died = disk.memory.steps_left.take_if(|steps| *steps == 0).is_some();
         let cuts_power = disk.cuts_power;
         if disk.memory.read_by_prefix("/").contains(FAILS_CHECK_MARKER) {
             self.report_violation(Invariant::Files, format!("a file that fails its check lies on n{}", host + 1));
         }
-        if died {
+        if has_daemon_died {
             let downtime_ms = self.rng.range(200, 900);
             self.inject_fault(if cuts_power {
                 Fault::PowerCut { host, duration_ms: downtime_ms }
@@ -52,7 +55,7 @@ impl Sim {
                 Fault::DaemonKilled { host, duration_ms: downtime_ms }
             });
         }
-        if died { None } else { Some(result) }
+        if has_daemon_died { None } else { Some(result) }
     }
 
     pub fn run_file_job(&mut self, host: usize, daemon_id: u64, job: &Job) {
@@ -65,12 +68,13 @@ impl Sim {
         );
     }
 
-    /// Does what the runner does before an action. The error: the files could not be put in place.
+    /// Installs the configuration files for an agent action, as the real agent runner does. Fails if they cannot be
+    /// installed.
     pub fn install_files(
         &mut self,
         host: usize,
         request: &AgentRequest,
-        mode: &mut Behavior,
+        behavior: &mut Behavior,
     ) -> Result<Option<InstalledFiles>, ()> {
         let Some(files) = &request.files else { return Ok(None) };
         let resource = &request.instance.resource;
@@ -81,7 +85,7 @@ impl Sim {
         let installed = self.with_disk(host, |memory| {
             let installed =
                 Installer::open(memory, id.clone())?.install_for_action(request.kind, request.epoch, files)?;
-            let rejects_files = reads_files && memory.read_by_prefix(&set_dir(&id)).contains(FAILS_READER_MARKER);
+            let rejects_files = reads_files && memory.read_by_prefix(&file_set_dir(&id)).contains(FAILS_READER_MARKER);
             let mut installer = Installer::open(memory, id.clone())?;
             if rejects_files && installer.fall_back(FAILS_READER_MARKER)? {
                 installer.install_for_action(request.kind, request.epoch, files)
@@ -91,17 +95,18 @@ impl Sim {
         });
         let installed = installed.ok_or(())?.map_err(drop)?;
         let disk = &mut self.hosts[host].disk;
-        let text = disk.memory.read_by_prefix(&set_dir(&id));
+        let text = disk.memory.read_by_prefix(&file_set_dir(&id));
         if reads_files {
             if text.contains(FAILS_READER_MARKER) {
-                *mode = Behavior::Fails;
+                *behavior = Behavior::Fails;
             }
-            disk.last_read.insert(resource.clone(), text);
+            disk.last_read_config.insert(resource.clone(), text);
         }
         Ok(Some(installed))
     }
 
-    /// Does what the runner does after an action has succeeded.
+    /// Records that a service has loaded its configuration files, as the real agent runner does after a successful
+    /// action.
     pub fn confirm_files_loaded(&mut self, host: usize, action: &RunningAction) {
         let (Some(installed), Some(files)) = (action.installed_files, &action.request.files) else { return };
         let id = FileSetId::from(&action.request.instance.resource);
@@ -120,11 +125,13 @@ impl Sim {
         }
     }
 
-    /// Why a disk or a service does not have the files of the target. None: all have them.
+    /// Describes a disk or a service whose configuration files differ from those of the target. `None` if all are up to
+    /// date.
     pub fn file_convergence_problem(&self) -> Option<String> {
         let state = self.newest_state();
         let spec = state.spec().filter(|spec| manifests::has_templates(spec) && !manifests::has_bad_template(spec))?;
-        // A crash during a trial is blamed on the files, and only an operator or a commit ends that.
+        // If a service crashes while new files are on trial, the cluster refuses those files until an operator or a
+        // commit intervenes. Differences are then expected.
         let failed_on_trial = FileStatus::Refused(FAILED_ON_TRIAL_MESSAGE.into());
         if state.file_reports.values().flat_map(BTreeMap::values).any(|record| record.report.status == failed_on_trial)
         {
@@ -134,17 +141,17 @@ impl Sim {
             return Some(files.to_string());
         }
         for host in self.hosts.iter().filter(|host| host.is_up && host.exclusion.is_none()) {
-            for id in manifests::set_ids() {
+            for id in manifests::file_set_ids() {
                 let disk = &host.disk;
                 let Some(expected) = manifests::expected_content(spec, state, &id, &host.name) else { continue };
                 let loaded = match id.resource() {
                     None => disk.memory.last_on_change_input.get(&id),
                     Some(resource) => match state.claim_using_files(&id, &host.name) {
-                        Some((_, claim)) if !claim.found_by_probe => disk.last_read.get(resource),
+                        Some((_, claim)) if !claim.found_by_probe => disk.last_read_config.get(resource),
                         Some(_) | None => None,
                     },
                 };
-                let on_disk = disk.memory.read_by_prefix(&set_dir(&id));
+                let on_disk = disk.memory.read_by_prefix(&file_set_dir(&id));
                 if on_disk != expected || loaded.is_some_and(|loaded| *loaded != expected) {
                     return Some(format!(
                         "{id} on {} is {on_disk:?}, was read as {loaded:?}, and should be {expected:?}",

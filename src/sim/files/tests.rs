@@ -74,7 +74,7 @@ fn replicas_take_a_change_in_turn_and_stop_after_a_failure() {
     let mut sim = converged_sim(3);
     let (primary, secondary) =
         (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
-    let has_loaded = |sim: &Sim, host: usize, prefix| sim.hosts[host].disk.last_read["dir"].starts_with(prefix);
+    let has_loaded = |sim: &Sim, host: usize, prefix| sim.hosts[host].disk.last_read_config["dir"].starts_with(prefix);
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
         assert!(sim.hosts.iter().any(|host| host.services.contains_key("/run/dir")));
@@ -118,14 +118,14 @@ fn replica_that_dies_after_a_change_keeps_it_from_the_primary() {
         (host_with_role(&sim, Role::Promoted).unwrap(), host_with_role(&sim, Role::Unpromoted).unwrap());
     sim.inject_fault(Fault::TemplateChange("second".into()));
     run_until_condition(&mut sim, |sim| {
-        sim.hosts[secondary].disk.last_read["dir"].starts_with("second")
+        sim.hosts[secondary].disk.last_read_config["dir"].starts_with("second")
             && host_with_role(sim, Role::Unpromoted).is_some()
     });
     sim.run_until(sim.now + 200).unwrap();
     sim.hosts[secondary].services.remove("/run/dir");
     sim.run_until(sim.now + 30_000).unwrap();
     assert_eq!(
-        [primary, secondary].map(|host| &sim.hosts[host].disk.last_read["dir"]),
+        [primary, secondary].map(|host| &sim.hosts[host].disk.last_read_config["dir"]),
         ["first\nprimary\n", "first\nsecondary\n"]
     );
 }

@@ -11,13 +11,14 @@ use hafen_model::spec::guest::SizeMib;
 pub(super) struct SimVolume {
     pub stage: VolumeStage,
     pub size: SizeMib,
-    /// Its last write.
+    /// The sequence number of the last write that this volume has stored.
     pub last_write: u64,
-    /// What its metadata says.
+    /// The disk state that is recorded in the volume's DRBD metadata.
     disk_state: DrbdDiskState,
-    /// It has writes that the other copy lacks, and knows that.
+    /// Whether the metadata records that this volume has writes that the peer's volume lacks.
     is_ahead: bool,
-    /// It knows that the other copy is outdated, so DRBD calls no handler.
+    /// Whether the metadata records that the peer's volume is outdated. DRBD then does not call the `fence-peer`
+    /// handler.
     is_peer_outdated: bool,
 }
 
@@ -40,7 +41,7 @@ pub(super) struct SimDrbdDevice {
     pub allows_two_primaries: bool,
     pub is_suspended: bool,
     pub is_detached: bool,
-    /// The peer, as it last reported itself at `peer_heard_at`. None: this device believes that it is disconnected.
+    /// The state that the peer last reported, at `peer_heard_at`. `None` if this device considers itself disconnected.
     peer: Option<DrbdPeer>,
     peer_heard_at: u64,
     is_standalone: bool,
@@ -77,7 +78,7 @@ impl Endpoint {
 }
 
 impl Sim {
-    /// The other host with a replica. None: this host has none.
+    /// The other host of the DRBD pair. `None` if `host` has no disk replica.
     pub(super) fn drbd_peer(&self, host: usize) -> Option<usize> {
         let storage = &self.spec.guests.all.values().next()?.disks.get(&disk_id())?.location;
         storage.peer_of(&self.hosts[host].name).map(|peer| self.host_index(peer))
@@ -109,7 +110,7 @@ impl Sim {
         })
     }
 
-    /// The peer, if both believe that they are connected, and are.
+    /// The DRBD peer of a host, if the two can reach each other and both consider themselves connected.
     fn connected_peer(&self, host: usize) -> Option<usize> {
         self.reachable_peer(host).filter(|peer| self.believes_connected(host) && self.believes_connected(*peer))
     }
@@ -134,8 +135,9 @@ impl Sim {
         })
     }
 
-    /// The last write that a guest on this host would read. None: it cannot open its disk.
-    pub(super) fn readable_write(&self, host: usize) -> Option<u64> {
+    /// The sequence number of the newest write that a guest on this host would see. `None` if the guest cannot open its
+    /// disk here.
+    pub(super) fn newest_readable_write(&self, host: usize) -> Option<u64> {
         if self.drbd_peer(host).is_none() {
             return self.guests.shared_volume.map(|volume| volume.last_write);
         }
@@ -147,13 +149,17 @@ impl Sim {
         self.hosts[source].hypervisor.volume.map(|volume| volume.last_write)
     }
 
-    /// Stores a write of the guest on all up-to-date replicas, and returns whether it is acknowledged.
+    /// Stores a write of the guest on all up-to-date disk replicas. Returns whether DRBD acknowledges the write to the
+    /// guest.
     pub(super) fn store_write(&mut self, host: usize, write: u64) -> bool {
         let Some(replica) = self.drbd_status(host) else {
             return self.guests.shared_volume.as_mut().map(|volume| volume.last_write = write).is_some();
         };
         let peer = self.connected_peer(host);
-        if replica.is_suspended || replica.peer.is_some() && peer.is_none() || self.readable_write(host).is_none() {
+        if replica.is_suspended
+            || replica.peer.is_some() && peer.is_none()
+            || self.newest_readable_write(host).is_none()
+        {
             return false;
         }
         let up_to_date_hosts: Vec<_> =
@@ -168,7 +174,7 @@ impl Sim {
     }
 
     pub(super) fn break_disk(&mut self, host: usize) {
-        // The last complete replica never fails, because then the data would be lost whatever hafen does.
+        // Never break the last up-to-date disk replica, because the data would then be lost whatever hafen does.
         let in_sync =
             self.connected_peer(host).is_some() && self.drbd_status(host).is_some_and(|device| device.is_in_sync());
         if in_sync && self.newest_state().disks.values().all(|record| record.behind.is_empty()) {
@@ -177,7 +183,7 @@ impl Sim {
         }
     }
 
-    /// Both nodes learn each other's state.
+    /// Lets a host and its connected DRBD peer learn each other's role and disk state.
     fn exchange_drbd_state(&mut self, host: usize) {
         let Some(peer) = self.connected_peer(host) else { return };
         for (receiver, sender) in [(host, peer), (peer, host)] {
@@ -215,7 +221,7 @@ impl Sim {
         });
     }
 
-    /// Lets a host resync, notice that its peer is lost, or connect.
+    /// Advances DRBD on a host by one tick: it resyncs, notices the loss of its peer, or connects to the peer.
     pub(super) fn tick_drbd(&mut self, host: usize) {
         let Some(own_device) = self.hypervisor(host).drbd else { return };
         if let Some(peer) = self.connected_peer(host) {
@@ -236,13 +242,13 @@ impl Sim {
     }
 
     fn lose_peer(&mut self, host: usize) {
-        let freezes = self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
+        let suspends_io = self.drbd_status(host).is_some_and(|device| device.is_primary && device.is_peer_up_to_date());
         self.update_drbd(host, |replica, _| {
             replica.peer = None;
             replica.sync_ends_at = None;
-            replica.is_suspended |= freezes;
+            replica.is_suspended |= suspends_io;
         });
-        if freezes {
+        if suspends_io {
             self.begin_task(host, GuestTaskKind::FencePeerHandler);
         }
     }
@@ -265,17 +271,18 @@ impl Sim {
     }
 
     /// DRBD's handshake: it chooses the source of a resync, or refuses the connection.
-    fn connect_drbd(&mut self, ends: [usize; 2]) {
-        let [Some(first), Some(second)] = ends.map(|host| self.endpoint(host)) else { return };
-        // The index in `ends` of the host that has the newer data.
-        let source = [first.is_newer_than(second), second.is_newer_than(first)].iter().position(|is_newer| *is_newer);
-        let is_split_brain = source.is_none() && first.volume.is_ahead && second.volume.is_ahead;
-        let overwrites_primary = source.is_some_and(|index| [second, first][index].is_primary_with_data());
+    fn connect_drbd(&mut self, hosts: [usize; 2]) {
+        let [Some(first), Some(second)] = hosts.map(|host| self.endpoint(host)) else { return };
+        // The index in `hosts` of the host that has the newer data.
+        let source_index =
+            [first.is_newer_than(second), second.is_newer_than(first)].iter().position(|is_newer| *is_newer);
+        let is_split_brain = source_index.is_none() && first.volume.is_ahead && second.volume.is_ahead;
+        let overwrites_primary = source_index.is_some_and(|index| [second, first][index].is_primary_with_data());
         let is_refused = is_split_brain
             || overwrites_primary
             || first.device.allows_two_primaries != second.device.allows_two_primaries
             || (first.device.is_primary && second.device.is_primary && !first.device.allows_two_primaries);
-        for (index, host) in ends.into_iter().enumerate() {
+        for (index, host) in hosts.into_iter().enumerate() {
             self.update_drbd(host, |replica, volume| {
                 replica.is_standalone = is_refused;
                 replica.discards_data = false;
@@ -284,16 +291,16 @@ impl Sim {
                 }
                 replica.peer = Some(DrbdPeer { is_primary: false, disk_state: DrbdDiskState::Inconsistent });
                 replica.is_suspended = false;
-                if source == Some(1 - index) {
+                if source_index == Some(1 - index) {
                     volume.disk_state = DrbdDiskState::Inconsistent;
                     volume.is_ahead = false;
                 } else if volume.disk_state != DrbdDiskState::Inconsistent && !replica.is_detached {
                     volume.disk_state = DrbdDiskState::UpToDate;
                 }
-                volume.is_peer_outdated &= source == Some(index);
+                volume.is_peer_outdated &= source_index == Some(index);
             });
         }
-        self.exchange_drbd_state(ends[0]);
+        self.exchange_drbd_state(hosts[0]);
     }
 
     pub(super) fn run_drbd_request(&mut self, host: usize, request: DrbdRequest) -> GuestResult {
@@ -365,13 +372,14 @@ impl Sim {
         Ok(())
     }
 
-    /// Without a peer, DRBD's handler decides. It would answer as the log does.
+    /// Simulates `drbdadm primary`. Without a connected peer, real DRBD would ask the `fence-peer` handler; the
+    /// simulation reads the handler's answer directly from the cluster state.
     fn promote_drbd(&mut self, host: usize, replica: DrbdStatus, force: bool) -> GuestResult {
-        let is_peer_noted_behind =
+        let is_peer_recorded_as_behind =
             self.newest_state().disks.values().all(|record| record.is_peer_behind(&self.hosts[host].name));
         let has_data = match replica.disk_state {
             DrbdDiskState::UpToDate => true,
-            DrbdDiskState::Consistent => is_peer_noted_behind || force,
+            DrbdDiskState::Consistent => is_peer_recorded_as_behind || force,
             DrbdDiskState::Outdated | DrbdDiskState::Inconsistent => force || replica.is_peer_up_to_date(),
             DrbdDiskState::Diskless => false,
         };

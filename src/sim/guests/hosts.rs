@@ -25,7 +25,7 @@ impl Sim {
         }
     }
 
-    /// The state that a host has applied.
+    /// The newest cluster state that a host has applied.
     fn local_state(&self, host: usize) -> Arc<State> {
         let host = &self.hosts[host];
         let index = host.daemon.as_ref().map_or(host.applied_index, |daemon| daemon.state_index);
@@ -44,7 +44,8 @@ impl Sim {
 }
 
 impl TaskReplay<'_> {
-    /// Waits for the reply to what the task has just sent. None: none came in time, or this run is over.
+    /// Waits for the reply to the task's last proposal or request. Returns `None` on a timeout, or if the task's
+    /// current step must end first.
     fn await_reply(&self) -> Option<TaskReply> {
         let deadline = self.query(|sim| sim.now + REPLY_TIMEOUT_MS).ok()?;
         let received = self.replay_or_call(|sim| match sim.guests.tasks.get(&self.task_id)?.reply.clone() {
@@ -82,14 +83,14 @@ impl GuestClusterView for TaskReplay<'_> {
     }
 
     fn report_disk(&self, disk: &DiskId, report: DiskReport) -> Result<(), DiskReportError> {
-        let sent = self.perform(|sim| {
+        let send_result = self.perform(|sim| {
             let node = sim.hosts[self.host].name.clone();
             let boot = sim.boot_id(self.host);
             let id = sim.await_proposal(self.task_id);
             let command = Command::Disk(DiskCommand::Report { disk: disk.clone(), node, boot, report });
             sim.propose(self.host, 0, id, vec![command], None);
         });
-        match sent.ok().and_then(|()| self.await_reply()) {
+        match send_result.ok().and_then(|()| self.await_reply()) {
             Some(TaskReply::Log(Ok(applied))) => {
                 applied.answers.into_iter().try_for_each(|answer| answer.map_err(DiskReportError::Refused))
             }
@@ -118,7 +119,8 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn sleep(&self, time: Duration) -> GuestResult {
-        // Nothing in this world changes faster, and each step repeats all earlier calls.
+        // Sleep for at least 150 ms. Nothing in the simulation changes faster, and every wake-up is costly, because it
+        // replays all earlier calls of the task.
         self.sleep((time.as_millis() as u64).max(150))
     }
 
@@ -131,11 +133,11 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn is_marked_unresumed(&self) -> GuestResult<bool> {
-        self.query(|sim| sim.hypervisor(self.host).is_marked)
+        self.query(|sim| sim.hypervisor(self.host).is_marked_as_unresumed)
     }
 
     fn set_unresumed_mark(&self, marked: bool) -> GuestResult {
-        self.perform(|sim| sim.hypervisor(self.host).is_marked = marked)
+        self.perform(|sim| sim.hypervisor(self.host).is_marked_as_unresumed = marked)
     }
 
     fn prepare_host(&self, _: &Guest, _: StartKind) -> GuestResult {
@@ -164,11 +166,11 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn last_migration(&self) -> GuestResult<Option<(LogIndex, MigrationProgress)>> {
-        self.query(|sim| sim.hypervisor(self.host).last_move.clone())
+        self.query(|sim| sim.hypervisor(self.host).last_migration_progress.clone())
     }
 
     fn forget_migration(&self) -> GuestResult {
-        self.query(|sim| sim.hypervisor(self.host).last_move = None)
+        self.query(|sim| sim.hypervisor(self.host).last_migration_progress = None)
     }
 
     fn find_volume(&self, volume: &GuestVolume) -> GuestResult<Option<VolumeInfo>> {
@@ -176,7 +178,8 @@ impl GuestHost for TaskReplay<'_> {
             if !sim.is_storage_mounted(self.host) {
                 return None;
             }
-            sim.volume_slot(self.host, volume).map(|stored| VolumeInfo { stage: Some(stored.stage), size: stored.size })
+            sim.volume_slot(self.host, volume)
+                .map(|stored_volume| VolumeInfo { stage: Some(stored_volume.stage), size: stored_volume.size })
         })
     }
 
@@ -190,11 +193,11 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn set_stage(&self, volume: &GuestVolume, stage: VolumeStage) -> GuestResult {
-        self.update_volume(volume, |stored| stored.stage = stage)
+        self.update_volume(volume, |stored_volume| stored_volume.stage = stage)
     }
 
     fn extend_volume(&self, volume: &GuestVolume, size: SizeMib) -> GuestResult {
-        self.update_volume(volume, |stored| stored.size = stored.size.max(size))
+        self.update_volume(volume, |stored_volume| stored_volume.size = stored_volume.size.max(size))
     }
 
     fn remove_volume(&self, volume: &GuestVolume) -> GuestResult {
@@ -239,8 +242,8 @@ impl GuestHost for TaskReplay<'_> {
     fn drbd(&self, _: &GuestVolume, request: DrbdRequest) -> GuestResult {
         self.perform(|sim| {
             let result = sim.run_drbd_request(self.host, request);
-            let shown = result.as_ref().map_err(ToString::to_string);
-            sim.trace_step(|| format!("n{} tells DRBD {request:?}: {shown:?}", self.host + 1));
+            let result_for_trace = result.as_ref().map_err(ToString::to_string);
+            sim.trace_step(|| format!("n{} tells DRBD {request:?}: {result_for_trace:?}", self.host + 1));
             result
         })?
     }

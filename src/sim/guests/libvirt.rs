@@ -1,4 +1,5 @@
-//! libvirt on a simulated host: it hangs and acts late, and a move can end differently at its two ends.
+//! Simulates libvirt on a host. It can hang and carry out requests late, and the two ends of a migration can see
+//! different outcomes.
 
 use super::SimHostError;
 use crate::world::Sim;
@@ -10,14 +11,16 @@ use hafen_model::planted::{Planted, planted};
 pub(super) struct SimulatedQemu {
     pub is_paused: bool,
     pub has_run: bool,
-    /// The last write that its memory knows of. None: it has yet to boot.
+    /// The sequence number of the last disk write that the guest remembers in its memory. `None` if the guest has not
+    /// booted yet.
     pub last_seen_write: Option<u64>,
-    /// Its memory is still arriving.
+    /// Whether this process is the destination of a migration and is still receiving the guest's memory.
     pub is_incoming: bool,
+    /// The time at which the process exits, if the guest is shutting down.
     pub ends_at: Option<u64>,
 }
 
-const NEW_PROCESS: SimulatedQemu =
+const NEW_QEMU_PROCESS: SimulatedQemu =
     SimulatedQemu { is_paused: true, has_run: false, last_seen_write: None, is_incoming: false, ends_at: None };
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -26,6 +29,7 @@ pub(super) enum SimLibvirtRequest {
     Resume,
     Shutdown,
     AbortMove,
+    /// Any query that changes nothing.
     Ask,
 }
 
@@ -34,7 +38,7 @@ pub(super) struct MemoryTransfer {
     target_host: usize,
     target_boot: u64,
     ends_at: u64,
-    /// The target has everything, and the source has not heard that.
+    /// Whether the destination has received all memory, but its acknowledgement did not reach the source.
     is_ack_lost: bool,
 }
 
@@ -47,8 +51,8 @@ impl Sim {
         let process = self.hypervisor(host).process;
         match (request, process) {
             (SimLibvirtRequest::Ask, _) => {}
-            (SimLibvirtRequest::Create, None) if self.readable_write(host).is_some() => {
-                self.set_process(host, Some(NEW_PROCESS))
+            (SimLibvirtRequest::Create, None) if self.newest_readable_write(host).is_some() => {
+                self.set_process(host, Some(NEW_QEMU_PROCESS))
             }
             (SimLibvirtRequest::Resume, Some(qemu)) if qemu.is_paused && !qemu.is_incoming => self.resume_guest(host),
             (SimLibvirtRequest::Shutdown, Some(qemu)) if !qemu.is_paused => {
@@ -75,13 +79,13 @@ impl Sim {
             is_ack_lost: false,
         };
         let progress = if self.can_transfer(host, transfer) && self.hypervisor(to).process.is_none() {
-            self.set_process(to, Some(SimulatedQemu { is_incoming: true, ..NEW_PROCESS }));
+            self.set_process(to, Some(SimulatedQemu { is_incoming: true, ..NEW_QEMU_PROCESS }));
             self.hypervisor(host).transfer = Some(transfer);
             MigrationProgress::Running
         } else {
             MigrationProgress::Ended(Err(SimHostError::TargetRefuses.into()))
         };
-        self.hypervisor(host).last_move = Some((migration_id, progress));
+        self.hypervisor(host).last_migration_progress = Some((migration_id, progress));
         Ok(())
     }
 
@@ -89,10 +93,11 @@ impl Sim {
         let to = transfer.target_host;
         let target = &self.hosts[to];
         let is_target_up = target.is_up && target.boot_count == transfer.target_boot && target.paused_until <= self.now;
-        is_target_up && self.can_reach(host, to) && self.can_reach(to, host) && self.readable_write(to).is_some()
+        is_target_up && self.can_reach(host, to) && self.can_reach(to, host) && self.newest_readable_write(to).is_some()
     }
 
-    /// Ends a process that has shut down, carries out delayed requests, and completes a transfer that is due.
+    /// Advances libvirt on a host by one tick. It ends a QEMU process whose guest has shut down, carries out delayed
+    /// requests, and completes a migration that is due.
     pub(super) fn tick_libvirt(&mut self, host: usize) {
         if self.hypervisor(host).process.is_some_and(|qemu| qemu.ends_at.is_some_and(|at| at <= self.now)) {
             self.set_process(host, None);
@@ -115,9 +120,9 @@ impl Sim {
         };
         self.set_process(
             transfer.target_host,
-            Some(SimulatedQemu { last_seen_write: source.last_seen_write, ..NEW_PROCESS }),
+            Some(SimulatedQemu { last_seen_write: source.last_seen_write, ..NEW_QEMU_PROCESS }),
         );
-        if std::mem::take(&mut self.guests.loses_next_ack) {
+        if std::mem::take(&mut self.guests.loses_next_migration_ack) {
             // The source gives up after a while, and resumes its guest.
             let ends_at = self.now + self.rng.range(200, 1_000);
             self.hypervisor(host).transfer = Some(MemoryTransfer { ends_at, is_ack_lost: true, ..transfer });
@@ -143,7 +148,7 @@ impl Sim {
         } else if transfer.is_ack_lost && self.rng.one_in(2) {
             self.resume_guest(host);
         }
-        if let Some((_, state @ MigrationProgress::Running)) = &mut self.hypervisor(host).last_move {
+        if let Some((_, state @ MigrationProgress::Running)) = &mut self.hypervisor(host).last_migration_progress {
             *state =
                 MigrationProgress::Ended(if succeeded { Ok(()) } else { Err(SimHostError::TransferFailed.into()) });
         }

@@ -37,7 +37,8 @@ fn disk_id() -> DiskId {
 /// A failure of a simulated host.
 #[derive(Debug, thiserror::Error)]
 enum SimHostError {
-    /// Not a failure: it ends the current step of a task. Nobody sees the result of that run.
+    /// Not a real failure: it interrupts a task at the end of its current step. The task's result is discarded, and the
+    /// next step replays the task.
     #[error("the step is over")]
     StepOver,
     #[error("it does not answer")]
@@ -68,33 +69,36 @@ impl From<SimHostError> for GuestError {
     }
 }
 
-/// What all hosts share.
+/// The state of the simulated guest that belongs to no single host.
 #[derive(Clone, Default)]
-pub struct GuestWorld {
+pub struct SharedGuestState {
     pub tasks: BTreeMap<u64, GuestTask>,
-    /// The disk, if it is a file in a shared directory.
+    /// The guest's disk, if it is a file in a shared directory and not a DRBD volume.
     shared_volume: Option<drbd::SimVolume>,
+    /// The number that one host has written to the shared directory, so that the others can verify that they share it.
     storage_token: Option<LogIndex>,
-    /// The last write that was acknowledged to the guest. Writes are numbered.
+    /// The sequence number of the last disk write that was acknowledged to the guest.
     last_acked_write: u64,
     /// How often the guest has booted.
     pub boot_count: u64,
-    /// The next migration succeeds at its target, but the acknowledgement does not reach its source.
-    loses_next_ack: bool,
+    /// If set, the next migration succeeds at its destination, but the acknowledgement does not reach the source.
+    loses_next_migration_ack: bool,
 }
 
 /// The state of libvirt and DRBD on one host.
 #[derive(Debug, Clone, Default)]
 pub struct Hypervisor {
     process: Option<libvirt::SimulatedQemu>,
-    is_marked: bool,
-    last_move: Option<(LogIndex, MigrationProgress)>,
+    is_marked_as_unresumed: bool,
+    last_migration_progress: Option<(LogIndex, MigrationProgress)>,
     transfer: Option<libvirt::MemoryTransfer>,
-    /// Until then libvirt takes requests and does not answer. It carries them out afterwards.
+    /// The time until which libvirt hangs. It queues the requests that it receives meanwhile, and carries them out
+    /// afterwards.
     hangs_until: u64,
     delayed_requests: Vec<libvirt::SimLibvirtRequest>,
+    /// The time until which the shared directory is not mounted on this host.
     unmounted_until: u64,
-    /// Its replica of the disk. Only this survives a reboot.
+    /// The host's disk replica. It is the only field that survives a reboot.
     volume: Option<drbd::SimVolume>,
     drbd: Option<drbd::SimDrbdDevice>,
 }
@@ -113,7 +117,7 @@ impl Sim {
         *self.hypervisor(host) = Hypervisor { volume, ..Hypervisor::default() };
     }
 
-    /// Lets time pass for libvirt, DRBD and the guest.
+    /// Advances libvirt, DRBD and the guest by one tick on every running host.
     pub fn tick_guests(&mut self) {
         if !self.has_guest() {
             return;
@@ -127,8 +131,8 @@ impl Sim {
         }
     }
 
-    /// Sets the guest's process on a host. Once it has run, it also counts as a service, so that the general checks see
-    /// it.
+    /// Sets or removes the guest's QEMU process on a host. Once the process has been resumed, it is also listed as a
+    /// running service, so that the checkers for services cover it.
     fn set_process(&mut self, host: usize, process: Option<libvirt::SimulatedQemu>) {
         self.hypervisor(host).process = process;
         let service_id = ServiceId::from(GUEST_NAME);
@@ -154,7 +158,8 @@ impl Sim {
         self.hosts[host].hypervisor.process.is_some_and(|process| !process.is_paused)
     }
 
-    /// Resumes the process on a host. Checks that it is the only one, and that it has all acknowledged writes.
+    /// Resumes the guest's QEMU process on a host. Checks that the guest runs nowhere else, and that it sees all
+    /// acknowledged writes.
     fn resume_guest(&mut self, host: usize) {
         let Some(process) = self.hypervisor(host).process else { return };
         let host_number = host + 1;
@@ -171,11 +176,11 @@ impl Sim {
                 format!("the guest goes on on n{host_number} with memory older than its disk"),
             );
         }
-        let readable_write = self.readable_write(host);
-        if readable_write.is_some_and(|write| write < last_acked_write) {
+        let newest_readable_write = self.newest_readable_write(host);
+        if newest_readable_write.is_some_and(|write| write < last_acked_write) {
             self.report_violation(
                 Invariant::Guests,
-                format!("n{host_number} has write {readable_write:?}, and {last_acked_write} was acknowledged"),
+                format!("n{host_number} has write {newest_readable_write:?}, and {last_acked_write} was acknowledged"),
             );
         }
         self.guests.boot_count += u64::from(process.last_seen_write.is_none());
@@ -199,7 +204,7 @@ impl Sim {
         }
     }
 
-    /// Checks that a host becomes the second primary only as the target of a migration.
+    /// Checks that a host becomes the second DRBD primary only as the destination of a migration.
     fn check_two_primaries(&mut self, host: usize) {
         let daemon = self.hosts[host].daemon.as_ref();
         let local_state = daemon.map_or(self.newest_state(), |daemon| &self.states[daemon.state_index]);
@@ -210,16 +215,17 @@ impl Sim {
         }
     }
 
-    /// Whether a host has a replica of the disk. If such a host stays off, the guest may correctly never start again.
+    /// Whether a host has a replica of the guest's disk. If such a host is lost permanently, it may be correct that the
+    /// guest never starts again.
     pub fn has_disk_replica(&self, host: usize) -> bool {
         self.drbd_peer(host).is_some()
     }
 
-    /// Why the guest's hosts have not converged. None: they have.
+    /// Describes a leftover in libvirt or DRBD that the cluster has yet to clean up. `None` if there is none.
     pub fn guest_convergence_problem(&self) -> Option<String> {
-        let are_all_intact = self.hosts.iter().all(|host| !host.stays_off && !has_failed_disk_in_use(host));
+        let are_all_hosts_intact = self.hosts.iter().all(|host| !host.stays_off && !has_failed_disk_in_use(host));
         if let Some(record) =
-            self.newest_state().disks.values().find(|record| are_all_intact && !record.behind.is_empty())
+            self.newest_state().disks.values().find(|record| are_all_hosts_intact && !record.behind.is_empty())
         {
             return Some(format!("a copy stays behind: {:?}", record.behind));
         }
@@ -237,7 +243,8 @@ impl Sim {
     }
 }
 
-/// A disk that has failed under its guest is attached again only when the guest has left the host.
+/// Whether the host's disk replica has failed while the guest runs there. Such a disk is attached again only after the
+/// guest has left the host.
 fn has_failed_disk_in_use(host: &SimHost) -> bool {
     host.hypervisor.drbd.is_some_and(|device| device.is_detached && device.is_primary)
 }

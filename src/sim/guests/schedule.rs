@@ -1,4 +1,4 @@
-//! Clusters with a guest, and the faults that hit them. Most faults come while the guest moves.
+//! Generates clusters with a guest, and the faults for them. Most faults happen while the guest migrates.
 
 use super::{GUEST_NAME, SimHostError, disk_id, guest_id};
 use crate::build::SimSpecBuilder;
@@ -16,23 +16,37 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum GuestFault {
-    LibvirtHangs { host: usize, ms: u64 },
+    LibvirtHangs {
+        host: usize,
+        ms: u64,
+    },
+    /// The next migration succeeds, but its acknowledgement does not reach the source.
     AnswersLost,
+    /// The `virsh` process that runs a migration is killed.
     VirshKilled,
+    /// The guest's QEMU process dies.
     Crashes,
-    Unmounted { host: usize, ms: u64 },
-    DiskBreaks { host: usize },
+    /// The shared directory is not mounted on the host for `ms` milliseconds.
+    Unmounted {
+        host: usize,
+        ms: u64,
+    },
+    DiskBreaks {
+        host: usize,
+    },
+    /// A commit enlarges the guest's disk.
     Grows,
 }
 
-/// Three hosts. The guest's disk is a pair on the first two, or a file in a shared directory.
-pub(super) fn guest_cluster(is_replicated: bool, freezes: bool) -> Spec {
+/// Builds a cluster of three hosts with one guest. If `is_replicated`, its disk is a DRBD pair on the first two hosts;
+/// otherwise it is a file in a shared directory.
+pub(super) fn guest_cluster(is_replicated: bool, freezes_on_quorum_loss: bool) -> Spec {
     let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
     let resource = builder.resource(GUEST_NAME);
     resource.agent = GUEST_AGENT.parse().expect("it is an agent");
     resource.params = [("uuid".to_owned(), "1".to_owned())].into();
     resource.multiple_active = MultipleActive::StopUnexpected;
-    resource.quorum_loss = if freezes { QuorumLoss::Freeze } else { QuorumLoss::Stop };
+    resource.quorum_loss = if freezes_on_quorum_loss { QuorumLoss::Freeze } else { QuorumLoss::Stop };
     make_migratable(resource);
     shorten_timeouts(resource);
     let nodes: Vec<NodeId> = vec!["n1".into(), "n2".into()];
@@ -59,39 +73,42 @@ pub(super) fn guest_cluster(is_replicated: bool, freezes: bool) -> Spec {
 pub fn guest_schedule(seed: u64) -> Schedule {
     let mut rng = Rng::new(!seed);
     let is_replicated = !rng.one_in(3);
-    let freezes = !rng.one_in(3);
-    // Some faults come while the disk is being made.
-    let mut at = if rng.one_in(5) { FIRST_FAULT_MS } else { FIRST_FAULT_MS + 7_000 };
+    let freezes_on_quorum_loss = !rng.one_in(3);
+    // In some schedules, the faults begin while the guest's disk is still being created.
+    let mut fault_at_ms = if rng.one_in(5) { FIRST_FAULT_MS } else { FIRST_FAULT_MS + 7_000 };
     let mut faults = Vec::new();
     for round in 0..rng.range(1, 5) {
-        let to = if is_replicated { (round as usize + 1) % 2 } else { rng.index_below(3) };
-        faults.push(PlannedFault { at_ms: at, fault: Fault::Move { resource: guest_id(), host: to } });
+        let destination_host = if is_replicated { (round as usize + 1) % 2 } else { rng.index_below(3) };
+        faults.push(PlannedFault {
+            at_ms: fault_at_ms,
+            fault: Fault::Move { resource: guest_id(), host: destination_host },
+        });
         for _ in 0..rng.range(0, 3) {
             faults.push(PlannedFault {
-                at_ms: at + rng.range(0, 1_800),
+                at_ms: fault_at_ms + rng.range(0, 1_800),
                 fault: random_guest_fault(is_replicated, &mut rng),
             });
         }
-        // One host writes alone for a while, and is lost then.
+        // Cut the DRBD link so that only one host stores writes, and then cut the power of the guest's host.
         if is_replicated && rng.one_in(6) {
-            at += 3_000;
+            fault_at_ms += 3_000;
             faults.push(PlannedFault {
-                at_ms: at,
+                at_ms: fault_at_ms,
                 fault: Fault::LinkCut { host: 0, other: 1, both_directions: true, duration_ms: 9_000 },
             });
             faults.push(PlannedFault {
-                at_ms: at + rng.range(1_000, 7_000),
-                fault: Fault::PowerCut { host: to, duration_ms: 9_000 },
+                at_ms: fault_at_ms + rng.range(1_000, 7_000),
+                fault: Fault::PowerCut { host: destination_host, duration_ms: 9_000 },
             });
         }
-        at += rng.range(1_500, 12_000);
+        fault_at_ms += rng.range(1_500, 12_000);
     }
-    let cluster_id = 2 * CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes);
+    let cluster_id = 2 * CLUSTER_COUNT + u64::from(is_replicated) + 2 * u64::from(freezes_on_quorum_loss);
     Schedule {
         seed,
         cluster_id,
         has_early_faults: false,
-        spec: self::guest_cluster(is_replicated, freezes),
+        spec: self::guest_cluster(is_replicated, freezes_on_quorum_loss),
         feature_levels: BTreeMap::new(),
         faults,
     }
@@ -123,9 +140,11 @@ impl Sim {
     pub fn apply_guest_fault(&mut self, fault: GuestFault) {
         match fault {
             GuestFault::LibvirtHangs { host, ms } => self.hypervisor(host).hangs_until = self.now + ms,
-            GuestFault::AnswersLost => self.guests.loses_next_ack = true,
+            GuestFault::AnswersLost => self.guests.loses_next_migration_ack = true,
             GuestFault::VirshKilled => {
-                for (_, state) in self.hosts.iter_mut().filter_map(|host| host.hypervisor.last_move.as_mut()) {
+                for (_, state) in
+                    self.hosts.iter_mut().filter_map(|host| host.hypervisor.last_migration_progress.as_mut())
+                {
                     *state = MigrationProgress::Ended(Err(SimHostError::VirshKilled.into()));
                 }
             }

@@ -14,9 +14,10 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Proposals of tasks are numbered from here, so that they never collide with those of `reconcile`.
+/// The first proposal id that guest tasks use. It is so high that these ids never collide with those of
+/// `reconcile::Node`.
 const FIRST_TASK_PROPOSAL_ID: u64 = 1 << 40;
-/// How long a task waits for the log or for another node.
+/// How long a guest task waits for the outcome of a proposal, or for the reply of another node.
 pub(super) const REPLY_TIMEOUT_MS: u64 = 3_000;
 
 #[derive(Clone)]
@@ -37,63 +38,67 @@ pub(super) enum TaskReply {
 pub struct GuestTask {
     host: usize,
     boot: u64,
-    /// The daemon that runs it. DRBD's handler outlives daemons.
+    /// The daemon that runs this task. `None` for DRBD's `fence-peer` handler, which is independent of any daemon.
     daemon_id: Option<u64>,
     kind: GuestTaskKind,
     holds_lock: bool,
     recorded_results: Vec<Arc<dyn Any + Send + Sync>>,
-    /// The proposal or task whose reply it waits for.
+    /// The id of the proposal or peer request whose reply this task waits for.
     pub(super) awaited_proposal: Option<ProposalId>,
     pub(super) reply: Option<TaskReply>,
 }
 
-/// One run of a task.
+/// One step of a guest task. It runs the task's code from the beginning, replays the recorded results of earlier calls,
+/// and performs at most one new side effect.
 pub(super) struct TaskReplay<'a> {
     sim: RefCell<&'a mut Sim>,
     pub host: usize,
     pub task_id: u64,
     recorded_results: RefCell<Vec<Arc<dyn Any + Send + Sync>>>,
     call_index: Cell<usize>,
-    has_acted: Cell<bool>,
+    has_performed_effect: Cell<bool>,
     is_interrupted: Cell<bool>,
     /// The time until the next step.
     pub delay_ms: Cell<u64>,
 }
 
 impl TaskReplay<'_> {
-    /// The recorded answer, or a new one. None: this run is over.
+    /// Returns the recorded result of this call if an earlier step made it. Otherwise runs `execute` and records its
+    /// result. Returns `None` if the current step must end.
     pub fn replay_or_call<T: Clone + Send + Sync + 'static>(
         &self,
         execute: impl FnOnce(&mut Sim) -> Option<T>,
     ) -> Option<T> {
         let call_index = self.call_index.replace(self.call_index.get() + 1);
-        if let Some(answer) = self.recorded_results.borrow().get(call_index) {
-            return Some(answer.downcast_ref::<T>().expect("the work is deterministic").clone());
+        if let Some(result) = self.recorded_results.borrow().get(call_index) {
+            return Some(result.downcast_ref::<T>().expect("the work is deterministic").clone());
         }
-        let answer = if self.is_interrupted.get() { None } else { execute(&mut self.sim.borrow_mut()) };
-        self.is_interrupted.set(answer.is_none());
-        if let Some(answer) = &answer {
-            self.recorded_results.borrow_mut().push(Arc::new(answer.clone()));
+        let result = if self.is_interrupted.get() { None } else { execute(&mut self.sim.borrow_mut()) };
+        self.is_interrupted.set(result.is_none());
+        if let Some(result) = &result {
+            self.recorded_results.borrow_mut().push(Arc::new(result.clone()));
         }
-        answer
+        result
     }
 
-    /// Reads the world, or replays the recorded result.
+    /// Reads from the simulation, or returns the recorded result if an earlier step has already made this call.
     pub fn query<T: Clone + Send + Sync + 'static>(&self, read: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
         Ok(self.replay_or_call(|sim| Some(read(sim))).ok_or(SimHostError::StepOver)?)
     }
 
-    /// Like [`Self::query`], for a call that changes the world. A second new effect ends the step instead.
+    /// Like [`Self::query`], but for a call with a side effect. Each step performs only one new side effect; a second
+    /// one ends the step instead.
     pub fn perform<T: Clone + Send + Sync + 'static>(&self, effect: impl FnOnce(&mut Sim) -> T) -> GuestResult<T> {
-        let result = self.replay_or_call(|sim| if self.has_acted.replace(true) { None } else { Some(effect(sim)) });
+        let result =
+            self.replay_or_call(|sim| if self.has_performed_effect.replace(true) { None } else { Some(effect(sim)) });
         Ok(result.ok_or(SimHostError::StepOver)?)
     }
 
-    /// Ends this step, and lets the next one begin after so many milliseconds.
+    /// Ends the task's current step, and delays its next step by `ms` milliseconds.
     pub fn sleep(&self, ms: u64) -> GuestResult {
-        let is_new = self.call_index.get() == self.recorded_results.borrow().len() && !self.is_interrupted.get();
+        let is_new_call = self.call_index.get() == self.recorded_results.borrow().len() && !self.is_interrupted.get();
         self.query(|_| ())?;
-        if is_new {
+        if is_new_call {
             self.delay_ms.set(ms);
             self.is_interrupted.set(true);
         }
@@ -145,7 +150,7 @@ impl Sim {
         self.enqueue(1, SimEvent::GuestTaskStep { host, task: task_id });
     }
 
-    /// Lets a task wait for the answer to a new proposal.
+    /// Allocates a new proposal id, and marks the task as waiting for the outcome of that proposal.
     pub(super) fn await_proposal(&mut self, task_id: u64) -> ProposalId {
         self.last_serial += 1;
         let id = ProposalId(FIRST_TASK_PROPOSAL_ID + self.last_serial);
@@ -208,7 +213,7 @@ impl Sim {
             task_id,
             recorded_results,
             call_index: Cell::new(0),
-            has_acted: Cell::new(false),
+            has_performed_effect: Cell::new(false),
             is_interrupted: Cell::new(false),
             delay_ms,
         };
@@ -216,7 +221,9 @@ impl Sim {
         let result = match &kind {
             GuestTaskKind::Action(op, request) => TaskResult::ActionFinished(*op, work.run_action(request)),
             GuestTaskKind::Reconcile => TaskResult::Reconciled(work.reconcile()),
-            GuestTaskKind::AnswerPeer(asker, question) => TaskResult::Answered(*asker, work.answer(question)),
+            GuestTaskKind::AnswerPeer(requesting_task_id, question) => {
+                TaskResult::Answered(*requesting_task_id, work.answer(question))
+            }
             GuestTaskKind::FencePeerHandler => {
                 TaskResult::HandlerDecided(FencePeerVerdict::request(&replay, &node, &disk_id()))
             }
@@ -236,11 +243,14 @@ impl Sim {
                 return self.enqueue(300, SimEvent::GuestTaskStep { host, task: task_id });
             }
             TaskResult::HandlerDecided(verdict) => self.apply_handler_verdict(host, verdict),
-            TaskResult::Reconciled(pause) => {
-                self.step_daemon(host, [Event::GuestReconciled { guest: guest_id(), requeue_after: pause }])
+            TaskResult::Reconciled(requeue_delay) => {
+                self.step_daemon(host, [Event::GuestReconciled { guest: guest_id(), requeue_after: requeue_delay }])
             }
-            TaskResult::Answered(asker, answer) => {
-                self.guests.tasks.entry(asker).and_modify(|task| task.reply = Some(TaskReply::Node(answer)));
+            TaskResult::Answered(requesting_task_id, answer) => {
+                self.guests
+                    .tasks
+                    .entry(requesting_task_id)
+                    .and_modify(|task| task.reply = Some(TaskReply::Node(answer)));
             }
             TaskResult::ActionFinished(op, (status, output)) => {
                 self.trace_detail(|| format!("n{} ended an action of the guest: {status:?} {output}", host + 1));

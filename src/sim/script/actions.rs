@@ -6,7 +6,7 @@ use crate::world::Sim;
 use crate::world::agents::Behavior;
 use hafen_model::{ActionKind, DeviceId, ResourceId};
 
-/// Carries out one sentence.
+/// Carries out one script line that describes an action, given as its words.
 pub(super) fn run_action(runner: &mut ScriptRunner, words: &[&str]) -> Result<(), ScriptError> {
     let sim = runner.started_sim()?;
     if let Some(commands) = operator::parse_commands(sim, words)? {
@@ -78,7 +78,7 @@ fn change_forge(sim: &mut Sim, words: &[&str]) -> Result<(), ScriptError> {
     Ok(())
 }
 
-/// Sets how every action of one kind behaves, for a resource on a node.
+/// Makes every action of one kind, such as every start, behave in the given way for a resource on a node.
 fn set_permanent_behavior(
     sim: &mut Sim,
     action: &str,
@@ -123,7 +123,7 @@ fn parse_fault(sim: &Sim, words: &[&str]) -> Result<Fault, ScriptError> {
         }
         ["daemon", "of", node, "is", "restarted"] => Fault::DaemonRestart { host: parse_host(sim, node)? },
         [node, "is", "upgraded"] => Fault::Upgrade { host: parse_host(sim, node)? },
-        [node, "leaves"] => Fault::Leaves { host: parse_host(sim, node)? },
+        [node, "leaves"] => Fault::LeaveRequested { host: parse_host(sim, node)? },
         [node, "loses", "its", "network"] => Fault::Isolated { host: parse_host(sim, node)?, duration_ms: FOREVER_MS },
         [node, "loses", "its", "network", "for", number, "s"] => {
             Fault::Isolated { host: parse_host(sim, node)?, duration_ms: parse_seconds_as_ms(number)? }
@@ -180,11 +180,11 @@ fn parse_fault(sim: &Sim, words: &[&str]) -> Result<Fault, ScriptError> {
             kind: parse_action(action)?,
             host: parse_host(sim, node)?,
             resource: parse_resource(sim, resource)?,
-            mode: parse_behavior(behavior)?,
+            behavior: parse_behavior(behavior)?,
         },
         ["devices", "of", node, behavior] => Fault::DeviceMisbehaves {
             host: parse_host(sim, node)?,
-            mode: parse_behavior(behavior)?,
+            behavior: parse_behavior(behavior)?,
             duration_ms: FOREVER_MS,
         },
         ["somebody", "moves", resource, "to", node] => {

@@ -28,11 +28,11 @@ pub use error::{ScriptError, ScriptFailure};
 use super::build::SimSpecBuilder;
 use super::schedule::{Schedule, shorten_timeouts};
 use super::world::{Sim, TraceLevel};
-use expect::Check;
+use expect::ExpectationResult;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-/// The time limit for a cluster to reach the state that its plan wants, ms.
+/// The time within which a cluster must reach its planned state, in ms.
 const CONVERGENCE_TIMEOUT_MS: u64 = 400_000;
 /// The interval at which `within` checks its condition, ms.
 const POLL_INTERVAL_MS: u64 = 50;
@@ -43,13 +43,14 @@ const STABLE_POLLS: u32 = 4;
 pub(super) struct ScriptRunner {
     builder: SimSpecBuilder,
     sim: Option<Sim>,
-    /// The number of lines of the trace that were already shown.
+    /// The number of trace lines that were already appended to the script's output.
     shown_lines: usize,
-    /// When the last action happened. The trace shows times relative to it.
+    /// The simulated time of the script's last action. Times in the output are relative to it.
     last_action_at: u64,
     /// The hosts that are off at the beginning.
     initially_off: Vec<String>,
-    /// The number of starts and fencing attempts when the script last asked to remember them.
+    /// The numbers of starts and fencing attempts at the script's last `remember` line. Expectations with `since` count
+    /// from them.
     pub(super) baseline: BaselineCounters,
 }
 
@@ -63,7 +64,7 @@ pub(super) struct BaselineCounters {
 pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
     let mut runner = ScriptRunner::new();
     let mut output = String::new();
-    for (number, line) in text.lines().enumerate() {
+    for (line_index, line) in text.lines().enumerate() {
         if line.starts_with("  ") {
             continue;
         }
@@ -76,7 +77,7 @@ pub fn play(text: &str) -> Result<String, Box<ScriptFailure>> {
         let result = runner.run_statement(sentence);
         runner.append_trace(&mut output);
         if let Err(error) = result {
-            return Err(Box::new(ScriptFailure { line: number + 1, sentence: sentence.to_owned(), error, output }));
+            return Err(Box::new(ScriptFailure { line: line_index + 1, sentence: sentence.to_owned(), error, output }));
         }
     }
     Ok(output)
@@ -116,8 +117,8 @@ impl ScriptRunner {
             }
             ["within", number, "s", "expect", rest @ ..] => self.expect_within(number, rest),
             ["expect", rest @ ..] => match expect::check_expectation(self, rest)? {
-                Check::Met => Ok(()),
-                Check::Unmet { actual } => Err(ScriptError::Unmet { actual }),
+                ExpectationResult::Met => Ok(()),
+                ExpectationResult::Unmet { actual } => Err(ScriptError::Unmet { actual }),
             },
             _ if self.sim.is_none() => self.apply_setup(&words),
             _ => {
@@ -158,7 +159,7 @@ impl ScriptRunner {
         }
     }
 
-    /// Switches the machines on.
+    /// Creates the simulation and switches its machines on, without waiting for services to start.
     fn start_cold(&mut self) -> Result<(), ScriptError> {
         self.finalize_spec();
         let mut sim = Sim::new(&Schedule::without_faults(1, self.builder.spec.clone()));
@@ -201,7 +202,7 @@ impl ScriptRunner {
     fn expect_within(&mut self, seconds: &str, words: &[&str]) -> Result<(), ScriptError> {
         let started_at = self.now();
         let deadline = self.last_action_at + parse_seconds_as_ms(seconds)?;
-        while let Check::Unmet { actual } = expect::check_expectation(self, words)? {
+        while let ExpectationResult::Unmet { actual } = expect::check_expectation(self, words)? {
             let sim = self.started_sim()?;
             if sim.now >= deadline {
                 return Err(ScriptError::UnmetInTime { actual, waited_ms: sim.now - started_at });

@@ -5,11 +5,13 @@ use crate::world::Sim;
 use hafen_model::{NodeId, Revision};
 use hafen_state::{Command, NodeState, OverrideKind, OverrideScope, State};
 
-/// The name of the operator, and the reason that the operator gives for everything.
+/// The operator's name in all commands of a script.
 const OPERATOR: &str = "ann";
+/// The reason that the operator gives in all commands of a script.
 const REASON: &str = "a test";
 
-/// The commands that a sentence asks for. None: it is not a sentence about an operator.
+/// Parses a script line that describes an operator's action into log commands. Returns `None` if the line describes
+/// something else.
 pub(super) fn parse_commands(sim: &Sim, words: &[&str]) -> Result<Option<Vec<Command>>, ScriptError> {
     let state = sim.newest_state();
     let by = OPERATOR.to_owned();

@@ -6,14 +6,14 @@ use hafen_model::*;
 use std::fmt::Debug;
 use std::time::Duration;
 
-/// Applies one sentence to the spec.
+/// Applies one script line that describes the cluster, given as its words, to the spec.
 pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Result<(), ScriptError> {
     match words {
         ["nodes", names @ ..] => builder.nodes(names, NodeRole::Voter),
         ["witness", name] => _ = builder.node(name, NodeRole::Witness),
         ["agents", names @ ..] => builder.nodes(names, NodeRole::Agent),
         ["resources", names @ ..] => builder.resources(names),
-        ["removes", name] => remove_named(builder, name)?,
+        ["removes", name] => remove_resource_or_node(builder, name)?,
         ["renames", old, "to", new] => {
             let resource =
                 builder.spec.resources.remove(*old).ok_or_else(|| ScriptError::UnknownResource((*old).to_owned()))?;
@@ -89,17 +89,17 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
         [subject, "rather", "with", other] => _ = builder.colocate(subject, other, Strength::Preferred, 100),
         [subject, "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Forbidden, 1),
         [subject, "rather", "apart", "from", other] => _ = builder.colocate(subject, other, Strength::Avoid, 100),
-        [subject, "rather", "on", node] => builder.locate(subject, node, Strength::Preferred, 100),
+        [subject, "rather", "on", node] => builder.add_location(subject, node, Strength::Preferred, 100),
         [subject, "rather", "on", node, "by", weight] => {
-            builder.locate(subject, node, Strength::Preferred, parse_number(weight)?)
+            builder.add_location(subject, node, Strength::Preferred, parse_number(weight)?)
         }
         [subject, "only", "on", nodes @ ..] => {
             let names: Vec<String> = builder.spec.nodes.keys().map(ToString::to_string).collect();
             for node in names.iter().filter(|name| !nodes.contains(&name.as_str())) {
-                builder.locate(subject, node, Strength::Forbidden, 1);
+                builder.add_location(subject, node, Strength::Forbidden, 1);
             }
         }
-        [subject, "never", "on", node] => builder.locate(subject, node, Strength::Forbidden, 1),
+        [subject, "never", "on", node] => builder.add_location(subject, node, Strength::Forbidden, 1),
         [subject, "sticks", "by", number] => resource_mut(builder, subject)?.stickiness = parse_number(number)?,
         [subject, "priority", number] => resource_mut(builder, subject)?.priority = parse_number(number)?,
         [subject, "is", "wanted", "stopped"] => resource_mut(builder, subject)?.target_role = TargetRole::Stopped,
@@ -144,8 +144,8 @@ pub fn apply_setup_statement(builder: &mut SimSpecBuilder, words: &[&str]) -> Re
     Ok(())
 }
 
-fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy) -> Result<(), ScriptError> {
-    let deadline = Duration::from_millis(parse_seconds_as_ms(within)?);
+fn set_confirmation(builder: &mut SimSpecBuilder, deadline_seconds: &str, by: ConfirmedBy) -> Result<(), ScriptError> {
+    let deadline = Duration::from_millis(parse_seconds_as_ms(deadline_seconds)?);
     builder.spec.cluster.confirmation = Some(CommitConfirmation { deadline, stable: Duration::from_secs(1), by });
     Ok(())
 }
@@ -153,7 +153,7 @@ fn set_confirmation(builder: &mut SimSpecBuilder, within: &str, by: ConfirmedBy)
 const QUORUM_LOSS_POLICIES: [QuorumLoss; 4] =
     [QuorumLoss::Stop, QuorumLoss::Freeze, QuorumLoss::Demote, QuorumLoss::Fence];
 
-fn remove_named(builder: &mut SimSpecBuilder, name: &str) -> Result<(), ScriptError> {
+fn remove_resource_or_node(builder: &mut SimSpecBuilder, name: &str) -> Result<(), ScriptError> {
     let spec = &mut builder.spec;
     let existed = spec.resources.remove(name).is_some() | spec.nodes.remove(name).is_some();
     spec.groups.retain(|_, group| {
@@ -199,7 +199,7 @@ fn resource_mut<'a>(builder: &'a mut SimSpecBuilder, name: &str) -> Result<&'a m
     builder.spec.resources.get_mut(name).ok_or_else(|| ScriptError::UnknownResource(name.to_owned()))
 }
 
-/// Parses a value by its name in manifests.
+/// Finds the enum variant whose name equals `text`, ignoring case.
 fn parse_variant<T: Copy + Debug>(text: &str, variants: &[T]) -> Result<T, ScriptError> {
     let choices: Vec<String> = variants.iter().map(|variant| format!("{variant:?}")).collect();
     match choices.iter().position(|choice| choice.eq_ignore_ascii_case(text)) {

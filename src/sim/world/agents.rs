@@ -10,11 +10,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The identity of something that can run: the parameter `state` of a Dummy. It does not depend on the name of the
-/// resource in git.
+/// Identifies a simulated service independently of its resource name, which a commit may change. It is the resource's
+/// `state` parameter, as for the OCF agent Dummy.
 pub type ServiceId = Arc<str>;
 
-/// The longest duration of a slow action, ms. The timeout is 3 s.
+/// The maximum duration of a slow agent action, in ms. It is just below the action timeout of 3 s.
 const MAX_SLOW_ACTION_MS: u64 = 2_900;
 
 // The exit statuses of OCF 1.1 that the simulated agents return.
@@ -69,12 +69,14 @@ pub struct RunningService {
     pub promoted: bool,
     /// The definition with which it was started or last reloaded.
     pub definition: Arc<InstanceDefinition>,
-    /// An agent reported something false about it, so the cluster cannot know its real state.
+    /// Whether the checkers ignore this service because the cluster cannot know its real state, for example after its
+    /// agent reported a false state.
     pub is_exempt: bool,
-    /// When an admin started it by hand. The cluster can know of it only after the daemon of this node has probed,
-    /// which it does when it joins.
+    /// The time at which an admin started this service by hand, if one did. The cluster finds it only when a daemon
+    /// joins on this node and probes.
     pub started_by_hand_at: Option<u64>,
-    /// An admin moved it here without telling the cluster: since when a monitor on the previous host can show that.
+    /// Set if an admin migrated this service here without telling the cluster. It is the earliest time at which a
+    /// monitor on the previous host can notice the move.
     pub moved_by_hand_at: Option<u64>,
 }
 
@@ -89,8 +91,8 @@ impl RunningService {
         }
     }
 
-    /// Whether the cluster is not responsible for it, because it was started by hand or an agent reported something
-    /// false about it.
+    /// Whether the cluster is not responsible for this service, because an admin started it by hand or its agent
+    /// reported a false state.
     pub fn is_outside_control(&self) -> bool {
         self.is_exempt || self.started_by_hand_at.is_some()
     }
@@ -104,11 +106,11 @@ enum ServiceState {
     Promoted,
 }
 
-/// The rest of a start that was interrupted. The service may still come up from it.
+/// The leftover processes of an interrupted start action. They may still bring the service up.
 #[derive(Debug, Clone)]
 pub struct OrphanedStart {
     pub service: RunningService,
-    /// Its processes hang in the kernel and cannot be killed.
+    /// Whether the processes hang in the kernel, so that they cannot be killed.
     pub is_unkillable: bool,
 }
 
@@ -118,15 +120,16 @@ pub struct RunningAction {
     pub daemon_id: u64,
     pub op: OpId,
     pub request: AgentRequest,
-    pub mode: Behavior,
+    pub behavior: Behavior,
     pub installed_files: Option<hafen_files::InstalledFiles>,
     /// The agent could not be executed, so the action has no effect and no result.
     exec_failed: bool,
-    /// A probe or monitor may report the state at its beginning. If it does, this is that state.
+    /// The state of the service when this probe or monitor began, if the action will report that state. `None` if it
+    /// reports the state at its end.
     state_at_start: Option<ServiceState>,
-    /// The service that a start creates exists only when the start ends.
-    appears_at_end: bool,
-    /// The target of a migration and its boot. If the target reboots, the connection is lost.
+    /// For a start action: whether the service comes up at the end of the action instead of at its beginning.
+    service_appears_at_end: bool,
+    /// The destination host of a migration, and its boot. If the destination reboots, the migration fails.
     migration_target: Option<(usize, BootId)>,
 }
 
@@ -135,8 +138,8 @@ pub fn resource_service_id(name: &ResourceId, resource: &Resource) -> ServiceId 
     resource.params.get("state").map_or_else(|| Arc::from(name.as_str()), |state| Arc::from(state.as_str()))
 }
 
-/// The [`ServiceId`] that an instance runs. Each copy of a globally unique clone has its own, even if several run on
-/// one node.
+/// The [`ServiceId`] of an instance. Each replica of a globally unique clone has its own id, even if several run on one
+/// node.
 pub fn instance_service_id(instance: &InstanceId, definition: &InstanceDefinition) -> ServiceId {
     let service_id = resource_service_id(&instance.resource, &definition.resource);
     let is_unique = definition.clone.as_ref().is_some_and(|clone| clone.globally_unique);
@@ -157,31 +160,32 @@ impl RunningAction {
         instance_service_id(&self.request.instance, &self.request.definition)
     }
 
-    /// Whether the agent reports something false. "Not installed" is false too, if it is about a running service.
+    /// Whether the agent reports a false result. This includes a probe or monitor that reports "not installed", because
+    /// that hides a running service.
     fn reports_falsely(&self) -> bool {
-        let hides_service = self.mode == Behavior::NotInstalled && is_read_only(self.request.kind);
-        !self.exec_failed && (self.mode == Behavior::ReportsFalsely || hides_service)
+        let hides_service = self.behavior == Behavior::NotInstalled && is_read_only(self.request.kind);
+        !self.exec_failed && (self.behavior == Behavior::ReportsFalsely || hides_service)
     }
 
-    /// The status with which the action ends if it has found the service in this state.
-    fn exit_status(&self, observed: ServiceState) -> ExecStatus {
+    /// The exit status of the action, given the state in which the agent has observed the service.
+    fn exit_status(&self, observed_state: ServiceState) -> ExecStatus {
         if self.exec_failed {
             return ExecStatus::NotRun;
         }
         let kind = self.request.kind;
-        match self.mode {
+        match self.behavior {
             Behavior::Hangs | Behavior::TakesEffectLate => ExecStatus::TimedOut,
             Behavior::Fails => OCF_ERR_GENERIC,
             Behavior::NotInstalled => OCF_ERR_INSTALLED,
             Behavior::ReportsFalsely if is_read_only(kind) => OCF_NOT_RUNNING,
-            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks if is_read_only(kind) => match observed {
+            Behavior::Works | Behavior::Slow | Behavior::PartlyWorks if is_read_only(kind) => match observed_state {
                 ServiceState::Stopped => OCF_NOT_RUNNING,
                 ServiceState::Running => OCF_SUCCESS,
                 ServiceState::Promoted => OCF_RUNNING_PROMOTED,
             },
-            Behavior::Works | Behavior::Slow if observed == ServiceState::Stopped => match kind {
+            Behavior::Works | Behavior::Slow if observed_state == ServiceState::Stopped => match kind {
                 ActionKind::Promote | ActionKind::Demote => OCF_NOT_RUNNING,
-                // The service has not arrived.
+                // The migration did not bring the service to this host.
                 ActionKind::MigrateFrom => OCF_ERR_GENERIC,
                 _ => OCF_SUCCESS,
             },
@@ -207,41 +211,42 @@ impl Sim {
         }
         let service_id = instance_service_id(&request.instance, &request.definition);
         let fault_key = (service_id.clone(), request.kind);
-        let mode = self.hosts[host]
+        let behavior = self.hosts[host]
             .next_action_faults
             .remove(&fault_key)
             .or(self.hosts[host].permanent_action_faults.get(&fault_key).copied());
-        let mut mode = mode.unwrap_or(Behavior::Works);
+        let mut behavior = behavior.unwrap_or(Behavior::Works);
         let installed_files = if self.hosts[host].exec_fails_until > self.now {
             Err(())
         } else {
-            self.install_files(host, &request, &mut mode)
+            self.install_files(host, &request, &mut behavior)
         };
         if self.daemon(host, daemon_id).is_none() {
             return;
         }
         let exec_failed = installed_files.is_err();
         let installed_files = installed_files.unwrap_or_default();
-        let affects_stop = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
-        if (exec_failed || !mode.succeeds()) && affects_stop {
+        let is_needed_for_stopping = matches!(request.kind, ActionKind::Stop | ActionKind::Demote | ActionKind::Probe);
+        if (exec_failed || !behavior.succeeds()) && is_needed_for_stopping {
             self.checker.unreliable_stops.insert((host, service_id.clone()));
         }
         self.last_serial += 1;
         let serial = self.last_serial;
-        let appears_at_end = serial.is_multiple_of(2);
+        let service_appears_at_end = serial.is_multiple_of(2);
         let services = &mut self.hosts[host].services;
         match request.kind {
             _ if exec_failed => {}
-            ActionKind::Start if mode != Behavior::ReportsFalsely && mode != Behavior::NotInstalled => {
-                if !appears_at_end && mode != Behavior::TakesEffectLate {
+            ActionKind::Start if behavior != Behavior::ReportsFalsely && behavior != Behavior::NotInstalled => {
+                if !service_appears_at_end && behavior != Behavior::TakesEffectLate {
                     services.entry(service_id.clone()).or_insert_with(|| RunningService::started_by(&request));
                 }
                 self.stats.starts += 1;
             }
-            ActionKind::Promote if mode != Behavior::ReportsFalsely => {
+            ActionKind::Promote if behavior != Behavior::ReportsFalsely => {
                 services.entry(service_id.clone()).and_modify(|service| service.promoted = true);
             }
-            // The agent will report success although nothing runs, so services that depend on it cannot know better.
+            // The agent will falsely report success. Record the service as dead, so that the order check excuses the
+            // services that depend on it.
             ActionKind::Start | ActionKind::Promote => self.checker.record_death(host, &service_id),
             _ => {}
         }
@@ -249,11 +254,11 @@ impl Sim {
         let action = RunningAction {
             daemon_id,
             op,
-            mode,
+            behavior,
             installed_files,
             exec_failed,
             state_at_start: if reads_at_start { Some(self.service_state(host, &service_id)) } else { None },
-            appears_at_end,
+            service_appears_at_end,
             migration_target: self.migration_target(host, &request),
             request,
         };
@@ -270,7 +275,7 @@ impl Sim {
         }
     }
 
-    /// The host to which a `migrate_to` sends its service, and the boot that the sender believes it has.
+    /// The destination host of a `migrate_to` action, and the destination's boot according to the source's state.
     fn migration_target(&self, host: usize, request: &AgentRequest) -> Option<(usize, BootId)> {
         if request.kind != ActionKind::MigrateTo {
             return None;
@@ -281,9 +286,9 @@ impl Sim {
     }
 
     fn action_duration_ms(&mut self, action: &RunningAction) -> u64 {
-        if matches!(action.mode, Behavior::Hangs | Behavior::TakesEffectLate) {
+        if matches!(action.behavior, Behavior::Hangs | Behavior::TakesEffectLate) {
             action.request.timeout.as_millis() as u64
-        } else if action.mode == Behavior::Slow {
+        } else if action.behavior == Behavior::Slow {
             self.rng.range(500, MAX_SLOW_ACTION_MS)
         } else if action.exec_failed {
             1
@@ -307,22 +312,24 @@ impl Sim {
         if action.exec_failed {
             return;
         }
-        if action.request.kind == ActionKind::Start && action.mode == Behavior::TakesEffectLate {
+        if action.request.kind == ActionKind::Start && action.behavior == Behavior::TakesEffectLate {
             return self.orphan_start(host, action);
         }
-        let reports_falsely = action.mode == Behavior::ReportsFalsely;
-        let took_effect = (action.mode.succeeds() && !was_killed)
-            || (failure_took_effect && !reports_falsely && action.mode != Behavior::NotInstalled);
-        // The daemon that requested the action may be gone. The next daemon then does not know the result, and uses the
-        // parameters of the start.
+        let reports_falsely = action.behavior == Behavior::ReportsFalsely;
+        let took_effect = (action.behavior.succeeds() && !was_killed)
+            || (failure_took_effect && !reports_falsely && action.behavior != Behavior::NotInstalled);
+        // The daemon that requested a reload may have exited. The next daemon does not know the result, and keeps using
+        // the parameters with which the service was started.
         let is_daemon_gone = self.hosts[host].daemon.as_ref().is_none_or(|daemon| daemon.id != action.daemon_id);
-        if action.request.kind == ActionKind::Reload && (!action.mode.succeeds() || was_killed || is_daemon_gone) {
+        if action.request.kind == ActionKind::Reload && (!action.behavior.succeeds() || was_killed || is_daemon_gone) {
             self.checker.record_uncertain_reload(host, &service_id);
         }
         let services = &mut self.hosts[host].services;
         match action.request.kind {
             ActionKind::Start if !took_effect => _ = services.remove(&service_id),
-            ActionKind::Start if action.appears_at_end && !reports_falsely && action.mode != Behavior::NotInstalled => {
+            ActionKind::Start
+                if action.service_appears_at_end && !reports_falsely && action.behavior != Behavior::NotInstalled =>
+            {
                 services.entry(service_id).or_insert_with(|| RunningService::started_by(&action.request));
             }
             ActionKind::Stop if took_effect => {
@@ -358,7 +365,7 @@ impl Sim {
         }
     }
 
-    /// The agent of a start timed out, but the processes that it began continue.
+    /// Records a start action that timed out, but whose processes keep running and may still bring the service up.
     fn orphan_start(&mut self, host: usize, action: &RunningAction) {
         let service_id = action.service_id();
         let is_unkillable = self.rng.one_in(2);
@@ -392,8 +399,8 @@ impl Sim {
         self.hosts[host].services.entry(service_id.clone()).or_insert(orphan.service);
     }
 
-    /// Kills the remaining processes of an interrupted start, before the service counts as stopped. False: they cannot
-    /// be killed.
+    /// Kills the leftover processes of an interrupted start, which must be gone before the service counts as stopped.
+    /// Returns false if they cannot be killed.
     fn kill_orphaned_start(&mut self, host: usize, service_id: &ServiceId) -> bool {
         let orphans = &mut self.hosts[host].orphaned_starts;
         if orphans.get(service_id).is_some_and(|orphan| orphan.is_unkillable) {
@@ -403,11 +410,11 @@ impl Sim {
         true
     }
 
-    /// The target of a migration, if the host can reach it.
+    /// The destination host of a migration, if it has not rebooted and the source can reach it.
     fn reachable_migration_target(&self, host: usize, action: &RunningAction) -> Option<usize> {
         let (peer, boot) = action.migration_target.clone()?;
-        let is_linked = self.can_reach(host, peer) && self.can_reach(peer, host);
-        if self.hosts[peer].is_up && self.boot_id(peer) == boot && is_linked { Some(peer) } else { None }
+        let are_hosts_connected = self.can_reach(host, peer) && self.can_reach(peer, host);
+        if self.hosts[peer].is_up && self.boot_id(peer) == boot && are_hosts_connected { Some(peer) } else { None }
     }
 
     /// Moves the running service to the target host, with its state.
@@ -415,12 +422,12 @@ impl Sim {
         let service_id = action.service_id();
         let Some(peer) = self.reachable_migration_target(host, action) else { return };
         let Some(service) = self.hosts[host].services.remove(&service_id) else { return };
-        let existing = self.hosts[peer].services.get(&service_id);
+        let service_at_destination = self.hosts[peer].services.get(&service_id);
         // If a device reported this host as off although it runs, the host still completes its actions. That is the
         // fault of the device.
         let is_host_exempt = self.hosts[host].is_exempt();
         if !is_host_exempt
-            && existing.is_some_and(|existing| !existing.is_outside_control())
+            && service_at_destination.is_some_and(|service_at_destination| !service_at_destination.is_outside_control())
             && !service.is_outside_control()
         {
             self.report_violation(
@@ -443,15 +450,15 @@ impl Sim {
         let failure_took_effect = self.rng.one_in(2);
         let kind = action.request.kind;
         let service_id = action.service_id();
-        if kind == ActionKind::MigrateTo && action.mode.succeeds() {
+        if kind == ActionKind::MigrateTo && action.behavior.succeeds() {
             let can_migrate = self.hosts[host].services.contains_key(&service_id)
                 && self.reachable_migration_target(host, &action).is_some();
             if !can_migrate {
-                action.mode = Behavior::Fails;
+                action.behavior = Behavior::Fails;
             }
         }
         self.apply_action_effect(host, &action, failure_took_effect, false);
-        let observed = action.state_at_start.unwrap_or(self.service_state(host, &service_id));
+        let observed_state = action.state_at_start.unwrap_or(self.service_state(host, &service_id));
         // The agent reports "demoted" for a promoted service, or "not running" for a running one. From here on, the
         // cluster is not responsible for this service.
         if action.reports_falsely()
@@ -460,7 +467,7 @@ impl Sim {
         {
             service.is_exempt = true;
         }
-        let mut status = action.exit_status(observed);
+        let mut status = action.exit_status(observed_state);
         let reports_stopped = (kind == ActionKind::Stop && status == OCF_SUCCESS)
             || (kind == ActionKind::Probe && status == OCF_NOT_RUNNING);
         if reports_stopped && action.request.epoch.is_some() && !self.kill_orphaned_start(host, &service_id) {
@@ -468,10 +475,12 @@ impl Sim {
             self.checker.unreliable_stops.insert((host, service_id.clone()));
         }
         if kind == ActionKind::MigrateFrom {
-            // An instance that arrives has read its files on another host.
-            self.hosts[host].disk.last_read.remove(&action.request.instance.resource);
-            // The agent reports success although nothing runs, so services that depend on it cannot know better.
-            if observed == ServiceState::Stopped && status == OCF_SUCCESS {
+            // A migrated service read its configuration files on the source host, so forget what was last read on this
+            // host.
+            self.hosts[host].disk.last_read_config.remove(&action.request.instance.resource);
+            // The agent falsely reports success. Record the service as dead, so that the order check excuses the
+            // services that depend on it.
+            if observed_state == ServiceState::Stopped && status == OCF_SUCCESS {
                 self.checker.record_death(host, &service_id);
             }
         }
@@ -484,7 +493,7 @@ impl Sim {
         self.deliver_event(host, action.daemon_id, Event::OpFinished { op: action.op, outcome });
     }
 
-    /// A service ends by itself.
+    /// Lets a service die unexpectedly, and notifies the daemon if it watches the service's processes.
     pub fn kill_service(&mut self, host: usize, service_id: &ServiceId) {
         self.trace_step(|| format!("{service_id} dies on n{}", host + 1));
         self.hosts[host].services.remove(service_id);
@@ -492,15 +501,15 @@ impl Sim {
         let Some(daemon) = &self.hosts[host].daemon else { return };
         let daemon_id = daemon.id;
         let state = &self.states[daemon.state_index];
-        let mut watched = Vec::new();
+        let mut affected_instances = Vec::new();
         for instance in &daemon.watched_instances {
             if let Some(claim) = state.claim_on(&instance.resource, &self.hosts[host].name)
                 && claim_runs_service(state, instance, claim, service_id)
             {
-                watched.push(instance.clone());
+                affected_instances.push(instance.clone());
             }
         }
-        for instance in watched {
+        for instance in affected_instances {
             let delay = self.rng.range(1, 50);
             self.enqueue(delay, SimEvent::ProcessDied { host, daemon_id, instance });
         }

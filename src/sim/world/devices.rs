@@ -8,10 +8,10 @@ use hafen_reconcile::{Event, PowerReading};
 use hafen_state::FenceOutcome;
 use std::time::Duration;
 
-/// The longest duration of a fencing attempt, ms. A longer one would only delay the rest of the schedule.
+/// The maximum duration of a simulated fencing attempt, in ms. Longer attempts would only slow the simulation down.
 const MAX_ATTEMPT_MS: u64 = 20_000;
 
-/// The final report of the devices of an attempt.
+/// What the fencing devices report at the end of a fencing attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DeviceReport {
     Off,
@@ -35,14 +35,16 @@ impl Sim {
         let target = self.host_index(target);
         let machine = &self.hosts[target];
         let device_behavior = devices.iter().find_map(|(device, _)| machine.device_overrides.get(device)).copied();
-        let mode =
+        let behavior =
             if devices.is_empty() { Behavior::Fails } else { device_behavior.unwrap_or(machine.device_behavior) };
-        self.trace_step(|| format!("n{} fences n{} (attempt {attempt}), whose devices: {mode}", host + 1, target + 1));
+        self.trace_step(|| {
+            format!("n{} fences n{} (attempt {attempt}), whose devices: {behavior}", host + 1, target + 1)
+        });
         self.stats.fences += 1;
         let timeout = (timeout.as_millis() as u64).min(MAX_ATTEMPT_MS);
         let off_delay = self.rng.range(50, 500);
         let read_delay = off_delay + self.rng.range(0, 200);
-        let (done_delay, report) = match mode {
+        let (done_delay, report) = match behavior {
             // The second of several devices fails, so a host with two power supplies keeps running.
             Behavior::PartlyWorks if devices.len() > 1 && planted(Planted::OneDeviceOfLevel) => {
                 (read_delay, DeviceReport::Off)
@@ -65,12 +67,14 @@ impl Sim {
         self.enqueue(done_delay, SimEvent::FenceDone { host, daemon_id, attempt, target, report });
     }
 
-    /// Whether the log trusts the devices of an attempt. A false report of an untrusted device must have no effect.
+    /// Whether the cluster trusts all devices of a fencing attempt. It distrusts a device that has reported a false
+    /// state, and must ignore further reports from it.
     fn are_devices_trusted(&self, attempt: AttemptId) -> bool {
-        let untrusted = self.newest_state().untrusted_devices();
+        let untrusted_devices_by_id = self.newest_state().untrusted_devices();
         let attempt_record = self.newest_state().attempts.get(&attempt);
-        attempt_record
-            .is_none_or(|attempt_record| !attempt_record.devices.iter().any(|device| untrusted.contains_key(device)))
+        attempt_record.is_none_or(|attempt_record| {
+            !attempt_record.devices.iter().any(|device| untrusted_devices_by_id.contains_key(device))
+        })
     }
 
     pub fn finish_fence_attempt(
@@ -177,7 +181,7 @@ mod tests {
     #[test]
     fn once_distrusted_device_gets_no_early_power_check() {
         let (mut sim, host) = three_node_sim(1);
-        sim.inject_fault(Fault::DeviceMisbehaves { host, mode: Behavior::ReportsFalsely, duration_ms: 30_000 });
+        sim.inject_fault(Fault::DeviceMisbehaves { host, behavior: Behavior::ReportsFalsely, duration_ms: 30_000 });
         sim.run_until(sim.now + 90_000).unwrap();
         assert!(sim.newest_state().untrusted_devices().is_empty());
         sim.inject_fault(Fault::PowerCut { host, duration_ms: 60_000 });

@@ -1,5 +1,5 @@
-//! Hosts that are excluded from the cluster. There are two kinds: a machine that was restored together with its memory,
-//! and the hosts that an operator left behind by continuing the cluster on one node.
+//! Simulates hosts that are excluded from the cluster. There are two kinds: a machine that was restored from a snapshot
+//! of its memory and disk, and the hosts that were left out when an operator ran `hafen recover` on another node.
 //!
 //! The log sends nothing to such a host and asks it nothing. Once the host reaches a member, its daemon gets
 //! `Event::Retired`. For a machine that went back in time, the leader gets `Event::DiskReverted`. Until then, the
@@ -13,7 +13,7 @@ use hafen_reconcile::{Event, RetirementReason};
 use hafen_state::{Command, SECTIONS_LEVEL};
 use std::fmt;
 
-/// The time between two reports of a machine that went back in time, ms.
+/// The interval at which an excluded host tries to contact the members of the cluster, in ms.
 const REPORT_INTERVAL_MS: u64 = 2_000;
 /// Time between the loss of the other nodes and the operator's statement that they are off, ms.
 const CONFIRM_OFF_DELAY_MS: u64 = 1_500;
@@ -32,7 +32,7 @@ impl fmt::Debug for MachineSnapshot {
 }
 
 impl Sim {
-    /// Whether a host takes part in the log.
+    /// Whether a host takes part in the Raft log: its daemon runs, and it is not excluded from the cluster.
     pub fn is_log_participant(&self, host: usize) -> bool {
         self.is_awake(host) && self.hosts[host].exclusion.is_none()
     }
@@ -56,22 +56,22 @@ impl Sim {
         }
         self.trace_fault(|| format!("n{} is set back to a snapshot of its memory", host + 1));
         self.crash(host);
-        // The cluster decides whether the host votes, not the memory of the host.
-        let votes = self.hosts[host].is_voter;
+        // Keep the host's current voter status. It is a property of the cluster, so the snapshot must not restore it.
+        let was_voter = self.hosts[host].is_voter;
         self.hosts[host] = *snapshot.host;
         let machine = &mut self.hosts[host];
-        machine.is_voter = votes;
+        machine.is_voter = was_voter;
         machine.exclusion = Some(RetirementReason::OldDisk);
         machine.stays_off = true;
-        machine.inbox.clear();
+        machine.heartbeat_inbox.clear();
         machine.heard_peers.clear();
         let boot = machine.boot_count;
-        let ops: Vec<u64> = machine.running_actions.keys().copied().collect();
+        let action_serials: Vec<u64> = machine.running_actions.keys().copied().collect();
         let daemon_id = machine.daemon.as_mut().map(|daemon| {
             daemon.reset_wake_time();
             daemon.id
         });
-        for serial in ops {
+        for serial in action_serials {
             self.enqueue(50, SimEvent::AgentDone { host, boot, serial });
         }
         if let Some(daemon_id) = daemon_id {
@@ -88,8 +88,8 @@ impl Sim {
         self.enqueue(delay, SimEvent::NotifyExcludedHost { host, boot });
     }
 
-    /// An operator continues the cluster on one node alone. The other hosts are off or suspended, and come back after
-    /// `downtime_ms`.
+    /// Simulates `hafen recover` on `host`, which continues alone. The other hosts are switched off or suspended, and
+    /// come back after `downtime_ms`.
     pub(crate) fn recover_on_one_node(&mut self, host: usize, downtime_ms: u64) {
         let state = self.newest_state();
         let runs_resources = self.spec.nodes.get(&self.hosts[host].name).is_some_and(|node| node.role.runs_resources());
@@ -120,7 +120,7 @@ impl Sim {
         self.enqueue(CONFIRM_OFF_DELAY_MS, SimEvent::ApplyRecovery(RecoveryStep::ConfirmOthersOff(host, generation)));
     }
 
-    /// The operator states that the other nodes are off. Repeats this until it is committed.
+    /// Proposes the operator's statement that all other nodes are off, and repeats that until it is committed.
     pub(crate) fn confirm_others_off(&mut self, host: usize, generation: u64) {
         if self.newest_state().generation >= generation {
             return;
@@ -134,23 +134,25 @@ impl Sim {
         self.enqueue(1_000, SimEvent::ApplyRecovery(RecoveryStep::ConfirmOthersOff(host, generation)));
     }
 
-    /// An excluded host learns of its exclusion from any member that it reaches, and reports itself to the leader.
+    /// Lets an excluded host learn of its exclusion once it reaches a member. A host that was restored from a snapshot
+    /// also reports that to the leader.
     pub(crate) fn notify_excluded_host(&mut self, host: usize, boot: u64) {
         let Some(reason) = self.hosts[host].exclusion else { return };
-        // Only for a restored machine: a left-behind machine may have rebooted since, and stays excluded.
+        // A machine that was restored from a snapshot needs no more notifications once that boot has ended. A host that
+        // `hafen recover` has left out stays excluded even after a reboot.
         if reason == RetirementReason::OldDisk && (self.hosts[host].boot_count != boot || !self.hosts[host].is_up) {
             return;
         }
         self.enqueue(REPORT_INTERVAL_MS, SimEvent::NotifyExcludedHost { host, boot });
-        let reached: Vec<usize> =
+        let reachable_members: Vec<usize> =
             (0..self.hosts.len()).filter(|other| self.is_connected_to_log_of(host, *other)).collect();
-        if !self.is_awake(host) || reached.is_empty() {
+        if !self.is_awake(host) || reachable_members.is_empty() {
             return;
         }
         self.step_daemon(host, [Event::Retired(reason)]);
         if reason == RetirementReason::OldDisk
             && let Some(leader) = self.log.leader
-            && reached.contains(&leader)
+            && reachable_members.contains(&leader)
         {
             let node = self.hosts[host].name.clone();
             let boot = self.boot_id(host);
@@ -159,7 +161,7 @@ impl Sim {
         }
     }
 
-    /// An excluded host that still runs, as a text; None if there is none.
+    /// Describes an excluded host that is still active. `None` if there is no such host.
     pub(crate) fn excluded_host_problem(&self) -> Option<String> {
         let host = self.hosts.iter().find(|host| is_active_although_excluded(host))?;
         Some(format!("{} is no longer a member of the cluster, and goes on", host.name))

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 /// The normal response time of the forge, ms.
 const DEFAULT_LATENCY_MS: u64 = 300;
 
-/// The visible state of the forge, and its behaviour.
+/// The simulated forge (the git hosting service): the commit statuses that it shows, and its faults.
 #[derive(Debug, Clone, Default)]
 pub struct SimForge {
     /// The status of each commit, as the forge shows it.
@@ -16,10 +16,10 @@ pub struct SimForge {
     /// The number of requests that the forge has received.
     pub request_count: u64,
     pub is_down: bool,
-    /// The forge accepts a report, but its answer is lost.
+    /// If set, the forge stores each reported status, but its response is lost.
     pub drops_responses: bool,
     pub rejects_commits: bool,
-    /// The duration of a request, ms. 0: the normal duration.
+    /// The response time of the forge, in ms. 0 means [`DEFAULT_LATENCY_MS`].
     pub latency_ms: u64,
 }
 

@@ -5,7 +5,7 @@
 //! get lost, or may be committed much later with the next leader. Answers may never arrive. This is not Raft: it
 //! simulates the result of elections, but not their messages.
 //!
-//! Invariant, checked by `check::acknowledged`: committed entries are never lost, whoever leads next.
+//! Invariant, checked by `check::acknowledged_len`: committed entries are never lost, whoever leads next.
 
 use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;
@@ -27,9 +27,10 @@ pub struct Proposer {
 #[derive(Debug, Clone)]
 pub struct LogSlot {
     pub entry: Arc<Entry>,
-    /// When a leader wrote the entry, in true time. Another leader may commit it much later.
+    /// The simulated time at which a leader appended the entry. A later leader may commit it much later.
     pub written_at: u64,
-    /// None: no daemon waits for the outcome, or the answer gets lost.
+    /// The daemon to notify when the entry is committed. `None` if no daemon waits for the outcome, or if the reply
+    /// gets lost.
     pub proposer: Option<Proposer>,
 }
 
@@ -41,10 +42,11 @@ pub struct SimLog {
     pub committed_len: usize,
     /// The number of entries that each host has acknowledged.
     pub acked_len: Vec<usize>,
-    /// The number of entries that each host has on disk. Never less than it acknowledged, unless its disk was replaced
-    /// by an older copy.
+    /// The number of log entries that each host has synced to disk. It is at least the number that the host has
+    /// acknowledged, unless its disk was replaced by an older copy.
     pub synced_len: Vec<usize>,
-    /// The hosts whose disk is older than their acknowledgements. They do not vote until they have caught up.
+    /// For each host, whether its disk has lost entries that it had acknowledged. Such a host does not vote until it
+    /// has caught up.
     pub has_old_disk: Vec<bool>,
     pub leader: Option<usize>,
     pub term: u64,
@@ -52,7 +54,7 @@ pub struct SimLog {
     pub leader_views: Vec<Option<LeaderView>>,
 }
 
-/// The leader that a host believes in.
+/// Which host is the leader, as far as one host knows.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaderView {
     leader: usize,
@@ -80,7 +82,7 @@ fn is_notable(event: &Event) -> bool {
         | EventKind::Alarm
         | EventKind::Reloaded
         | EventKind::Override => true,
-        // Leave this out, because the trace already shows the push.
+        // Omit the event about a newly pushed target, because the trace already shows the push.
         EventKind::Target => compat::revision_of_new_target_event(&event.text).is_none(),
         EventKind::Assigned
         | EventKind::Claimed
@@ -96,7 +98,7 @@ fn is_notable(event: &Event) -> bool {
     }
 }
 
-/// After this time without contact to its leader, ms, a host believes in no leader.
+/// The time without contact after which a host considers its leader gone, in ms.
 const LEADER_TIMEOUT_MS: u64 = 1_000;
 
 pub(crate) fn lost_answer_error() -> ProposeError {
@@ -146,13 +148,13 @@ impl Sim {
             let delay = if self.rng.one_in(3) { 1_000 } else { delay };
             return self.enqueue(delay, SimEvent::ProposalAnswered { host, daemon_id, id, result });
         };
-        let is_answer_lost = self.drops_message(host, to) || self.answers_to_lose > 0;
+        let is_answer_lost = self.drops_message(host, to) || self.proposal_replies_to_lose > 0;
         if !is_answer_lost {
             let proposer = Some(Proposer { host, daemon_id, id });
             return self.enqueue(delay, SimEvent::ProposalArrives { to, commands, term, proposer });
         }
-        // The answer is lost. The proposal may still be appended: never, once or twice, now or later.
-        self.answers_to_lose = self.answers_to_lose.saturating_sub(1);
+        // The proposer never learns the outcome. The proposal may still be appended to the log, possibly late or twice.
+        self.proposal_replies_to_lose = self.proposal_replies_to_lose.saturating_sub(1);
         self.enqueue(1_000, SimEvent::ProposalAnswered { host, daemon_id, id, result: Err(lost_answer_error()) });
         for _ in 0..self.rng.range(0, if term.is_none() { 3 } else { 2 }) {
             let delay = self.rng.range(1, 3_000);
@@ -161,7 +163,7 @@ impl Sim {
         }
     }
 
-    /// A proposal arrives at the host that led when it was sent.
+    /// Handles the arrival of a proposal at host `to`, which the sender believed to be the leader.
     pub fn receive_proposal(
         &mut self,
         to: usize,
@@ -211,7 +213,8 @@ impl Sim {
         }
     }
 
-    /// A host acknowledges entries. `is_synced`: they are on its disk.
+    /// Records that a host has acknowledged the first `entry_count` log entries. `is_synced` says whether it has also
+    /// synced them to disk.
     pub fn acknowledge_entries(&mut self, host: usize, entry_count: usize, term: u64, is_synced: bool) {
         if !self.hosts[host].is_up || term != self.log.term || entry_count > self.log.slots.len() {
             return;
@@ -247,7 +250,7 @@ impl Sim {
             self.checker.entry_written_at = slot.written_at;
             let applied = self.apply_entry(&slot.entry);
             if let Some(Proposer { host, daemon_id, id }) = slot.proposer {
-                // The answer may arrive before or after the new state.
+                // The proposer may receive the outcome before or after the new state.
                 let delay = self.message_delay_ms(leader, host) + self.rng.range(0, 25);
                 self.enqueue(delay, SimEvent::ProposalAnswered { host, daemon_id, id, result: Ok(applied) });
             }
@@ -314,7 +317,7 @@ impl Sim {
         }
     }
 
-    /// Whether a host would win an election: it reaches a majority of voters that have no entry that it lacks.
+    /// Whether a host would win an election. It must reach a majority of voters whose logs are no longer than its own.
     fn would_win(&self, host: usize) -> bool {
         if !self.hosts[host].is_voter || !self.is_log_participant(host) || self.log.has_old_disk[host] {
             return false;
@@ -361,25 +364,27 @@ impl Sim {
         self.log.leader_views[host] = None;
     }
 
-    /// Replaces the disk of a machine by an older copy. Only if the other hosts are still a majority.
+    /// Replaces a machine's disk by a copy that lacks the last `older_by` log entries. Does nothing unless the other
+    /// voters with intact disks form a majority.
     pub fn restore_old_disk(&mut self, host: usize, older_by: usize) {
         // If a majority lost its entries, the cluster could not know what was committed, and an operator would have to
         // decide.
-        let others = self.voters().filter(|other| *other != host && !self.log.has_old_disk[*other]).count();
-        if !self.is_majority(others) {
+        let other_intact_voter_count =
+            self.voters().filter(|other| *other != host && !self.log.has_old_disk[*other]).count();
+        if !self.is_majority(other_intact_voter_count) {
             return;
         }
         let remaining_len = self.log.synced_len[host].saturating_sub(older_by);
-        let acknowledged = self.log.acked_len[host].min(self.log.committed_len);
+        let acknowledged_len = self.log.acked_len[host].min(self.log.committed_len);
         self.log.synced_len[host] = remaining_len;
         self.log.acked_len[host] = remaining_len;
         self.hosts[host].applied_index = self.hosts[host].applied_index.min(remaining_len);
         if !planted(Planted::OldDiskVotes) {
-            self.log.has_old_disk[host] |= remaining_len < acknowledged;
+            self.log.has_old_disk[host] |= remaining_len < acknowledged_len;
         }
     }
 
-    /// What the log of a host reports to its daemon.
+    /// The current leader, term and voters, as the Raft log on a host would report them to its daemon.
     pub fn leadership(&self, host: usize) -> Leadership {
         let view = self.log.leader_views[host];
         Leadership {
@@ -391,7 +396,8 @@ impl Sim {
         }
     }
 
-    /// Sends an operator's commands to the leader. True: a leader received them; their result is unknown.
+    /// Sends an operator's commands to the leader. Returns whether a leader received them; they may still be refused or
+    /// get lost.
     pub fn submit_as_operator(&mut self, commands: Vec<Command>) -> bool {
         let leader = self.log.leader.filter(|leader| self.has_majority(*leader));
         if let Some(leader) = leader {
@@ -400,13 +406,13 @@ impl Sim {
         leader.is_some()
     }
 
-    /// Makes a voter a learner, or a learner a voter. Returns false and changes nothing if too few of the voters would
-    /// have all committed entries.
-    pub(crate) fn set_vote(&mut self, host: usize, votes: bool) -> bool {
+    /// Makes a host a voter if `votes` is true, and otherwise a learner. Returns false and changes nothing if there is
+    /// no leader, or if no majority of the new voters has all committed entries.
+    pub(crate) fn set_voter_status(&mut self, host: usize, votes: bool) -> bool {
         let previous_vote = std::mem::replace(&mut self.hosts[host].is_voter, votes);
-        let complete_voters = self.voters().filter(|voter| self.log.has_all_committed_entries(*voter)).count();
+        let up_to_date_voter_count = self.voters().filter(|voter| self.log.has_all_committed_entries(*voter)).count();
         let has_leader = self.log.leader.is_some_and(|leader| self.has_majority(leader));
-        if !has_leader || !self.is_majority(complete_voters) {
+        if !has_leader || !self.is_majority(up_to_date_voter_count) {
             self.hosts[host].is_voter = previous_vote;
             return false;
         }
@@ -419,7 +425,7 @@ impl Sim {
 
     /// Updates the list of voters that the daemons see.
     pub(crate) fn update_voter_names(&mut self) {
-        self.voters_since = self.now;
+        self.voters_changed_at = self.now;
         self.voter_names = self.hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect();
     }
 }

@@ -18,16 +18,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The largest error in the speed of a clock, in millionths. This is a tenth of a percent, which the design also
-/// assumes for real clocks.
+/// The maximum drift of a simulated clock, in parts per million. It equals 0.1 %, the limit that hafen assumes for real
+/// clocks.
 const MAX_DRIFT_PPM: u64 = 1_000;
-/// A daemon that wakes up more often than this in one second is in a loop.
+/// The maximum number of timer wake-ups of a daemon per second. A higher rate means that the daemon is in a busy loop.
 const MAX_WAKES_PER_SECOND: u32 = 60;
 
 /// The time in which the cluster notices that an admin has moved a service by hand, ms. It covers a monitor and probes
 /// on all nodes.
 const MANUAL_MOVE_DETECTION_MS: u64 = 8_000;
-/// The age of the status that an operator sees when requesting fencing, ms.
+/// How outdated the status is on which a simulated operator bases a fencing request, in ms.
 const OPERATOR_VIEW_AGE_MS: u64 = 30_000;
 
 /// Why a machine cannot be replaced.
@@ -46,7 +46,7 @@ pub struct SimHost {
     pub is_powered: bool,
     pub boot_count: u64,
     boot_id: BootId,
-    /// When this boot began.
+    /// The simulated time at which the machine last booted.
     booted_at: u64,
     previous_boot_id: BootId,
     pub incarnation_counter: u64,
@@ -57,48 +57,49 @@ pub struct SimHost {
     pub stalled_until: u64,
     /// Until when the disk accepts no writes.
     pub disk_stalled_until: u64,
-    /// The additional delay of its messages, ms.
+    /// The additional delay of all messages to and from this host, in ms.
     pub extra_delay_ms: u64,
-    /// The error of its wall clock, ms.
+    /// The offset of this host's wall clock from the true time, in ms.
     pub clock_offset_ms: i64,
     /// The largest value that `clock_offset_ms` ever had: other nodes may have read the clock at that time.
     pub max_clock_offset_ms: i64,
-    /// The error in the speed of its monotonic clock, in millionths.
+    /// The drift of this host's monotonic clock, in parts per million.
     drift_ppm: i64,
     /// The feature level of the installed version.
     pub feature_level: u32,
     pub daemon: Option<SimDaemon>,
-    /// The index of the newest state on its disk.
+    /// The index in `Sim::states` of the newest state that this host has on disk.
     pub applied_index: usize,
     /// The running services, from the beginning of their start to the end of their stop.
     pub services: BTreeMap<ServiceId, RunningService>,
     pub disk: SimDisk,
     pub hypervisor: Hypervisor,
     pub running_actions: BTreeMap<u64, RunningAction>,
-    /// What remains of interrupted starts.
+    /// The leftover processes of interrupted start actions, by service.
     pub orphaned_starts: BTreeMap<ServiceId, OrphanedStart>,
     /// Until when no agent can be executed on this machine.
     pub exec_fails_until: u64,
-    /// How the next action of each kind goes wrong.
+    /// Injected faults that apply once: how the next agent action of a kind behaves for a service.
     pub next_action_faults: BTreeMap<(ServiceId, ActionKind), Behavior>,
-    /// How every action of a kind goes wrong. For scripts.
+    /// Injected faults that last: how every agent action of a kind behaves for a service.
     pub permanent_action_faults: BTreeMap<(ServiceId, ActionKind), Behavior>,
     /// The behaviour of the devices that fence this host.
     pub device_behavior: Behavior,
-    /// Devices with a behaviour of their own. For scripts.
+    /// The behaviour of individual fencing devices, which takes precedence over `device_behavior`. Only scripts set it.
     pub device_overrides: BTreeMap<DeviceId, Behavior>,
     /// The heartbeats on their way to this host, with their arrival times.
-    pub inbox: Vec<(u64, Arc<Heartbeat>)>,
-    /// The hosts that this host hears. For the checkers.
+    pub heartbeat_inbox: Vec<(u64, Arc<Heartbeat>)>,
+    /// The hosts whose heartbeats this host receives, by host index. Only the checkers use this.
     pub heard_peers: BTreeMap<usize, HeardPeer>,
-    /// A boot that a device wrongly reported as off. The cluster cannot prevent that its services also run on another
-    /// host.
+    /// The `boot_count` of a boot that a fencing device wrongly reported as off. The cluster cannot prevent the
+    /// services of that boot from also running on another host.
     pub falsely_fenced_boot: Option<u64>,
     /// The watchdog of the machine, if it is armed.
     pub watchdog: Option<SimWatchdog>,
-    /// The machine does not boot again by itself.
+    /// Whether the machine stays off instead of booting again by itself.
     pub stays_off: bool,
-    /// The number that the cluster gave to this machine.
+    /// Distinguishes this machine from earlier machines with the same node name. The cluster assigns it when the
+    /// machine joins.
     pub machine_number: u64,
     /// Why this host is excluded from the cluster, if it is.
     pub exclusion: Option<RetirementReason>,
@@ -109,16 +110,17 @@ pub struct SimDaemon {
     pub id: u64,
     pub node: Node,
     pub incarnation: Incarnation,
-    /// The table of the heartbeat thread: when each peer was last heard.
-    pub table: HeartbeatTable,
-    /// The last lease that the node has received: the sending time of the heartbeat that was acknowledged.
-    pub last_lease: Option<Duration>,
-    /// The index of the newest state that the node has received.
+    /// Records when the last heartbeat of each peer arrived.
+    pub heartbeat_table: HeartbeatTable,
+    /// The start of the last watchdog lease that was passed to the node. A lease starts when the acknowledged heartbeat
+    /// was sent.
+    pub last_lease_start: Option<Duration>,
+    /// The index in `Sim::states` of the newest state that this daemon has received.
     pub state_index: usize,
     wake_at: Option<u64>,
     pub started_at: u64,
     pub watched_instances: BTreeSet<InstanceId>,
-    wake_ups: RateCounter,
+    wake_up_counter: RateCounter,
 }
 
 impl SimDaemon {
@@ -160,7 +162,7 @@ impl SimHost {
             permanent_action_faults: BTreeMap::new(),
             device_behavior: Behavior::Works,
             device_overrides: BTreeMap::new(),
-            inbox: Vec::new(),
+            heartbeat_inbox: Vec::new(),
             heard_peers: BTreeMap::new(),
             falsely_fenced_boot: None,
             watchdog: None,
@@ -170,28 +172,28 @@ impl SimHost {
         }
     }
 
-    /// Whether the cluster cannot prevent that the services of this boot also run on another host: a device wrongly
-    /// reported the host as off, or the cluster excluded the host.
+    /// Whether the checkers ignore the services of this boot, because the cluster cannot prevent them from running
+    /// twice. This is so if a fencing device wrongly reported the host as off, or if the host is excluded.
     pub fn is_exempt(&self) -> bool {
         self.falsely_fenced_boot == Some(self.boot_count) || self.exclusion.is_some()
     }
 
-    /// Exempts services that an admin moved here by hand shortly before `lost_at`. The cluster had no chance to
-    /// notice the move: only the next monitor on the previous host would have shown it.
+    /// Makes the checkers ignore services that an admin moved here by hand shortly before `lost_at`. The cluster could
+    /// not have noticed such a move, because only the next monitor on the previous host would show it.
     pub fn exempt_recently_moved(&mut self, lost_at: u64) {
         for service in self.services.values_mut() {
             service.is_exempt |= service.moved_by_hand_at.is_some_and(|at| lost_at < at + MANUAL_MOVE_DETECTION_MS);
         }
     }
 
-    /// The value of its monotonic clock at a true time.
+    /// The value of this host's monotonic clock at the simulated time `now`.
     pub fn monotonic_clock(&self, now: u64) -> Duration {
         let micros = i128::from(now) * i128::from(1_000_000 + self.drift_ppm) / 1_000;
         Duration::from_micros(micros as u64)
     }
 
-    /// The first true time, in ms, at which its monotonic clock shows at least `at`.
-    pub fn true_time(&self, at: Duration) -> u64 {
+    /// The earliest simulated time, in ms, at which this host's monotonic clock shows at least `at`.
+    pub fn to_simulated_time(&self, at: Duration) -> u64 {
         let micros = at.as_micros() as i128 * 1_000;
         (micros / i128::from(1_000_000 + self.drift_ppm)) as u64 + 1
     }
@@ -202,7 +204,7 @@ impl Sim {
         self.hosts[host].boot_id.clone()
     }
 
-    /// The boot of a host in the status that the operator sees, which is `OPERATOR_VIEW_AGE_MS` ms old.
+    /// The boot of a host as a simulated operator sees it, in a status that is [`OPERATOR_VIEW_AGE_MS`] old.
     pub fn boot_seen_by_operator(&self, host: usize) -> BootId {
         let machine = &self.hosts[host];
         let rebooted_since = machine.booted_at + OPERATOR_VIEW_AGE_MS > self.now;
@@ -268,7 +270,7 @@ impl Sim {
         if self.hosts[host].is_up || !self.newest_state().is_vacant(&node) {
             return Err(ReplaceError::NotProvenOff);
         }
-        let number = self.newest_state().index.0;
+        let admission_index = self.newest_state().index.0;
         let token = StoredToken {
             secret_hash: Digest::default(),
             role: StoredTokenRole::Node,
@@ -278,14 +280,14 @@ impl Sim {
         };
         let commands = vec![
             Command::Vacate { node: node.clone() },
-            Command::PutToken { id: number, token },
-            Command::Admit { token: number, node, addresses: Vec::new(), port: 7443 },
+            Command::PutToken { id: admission_index, token },
+            Command::Admit { token: admission_index, node, addresses: Vec::new(), port: 7443 },
         ];
         if !self.submit_as_operator(commands) {
             return Err(ReplaceError::NoQuorum);
         }
         self.restore_old_disk(host, usize::MAX);
-        self.hosts[host].machine_number = number;
+        self.hosts[host].machine_number = admission_index;
         self.hosts[host].disk = SimDisk::default();
         Ok(())
     }
@@ -320,7 +322,7 @@ impl Sim {
         if !self.hosts[host].is_up || self.hosts[host].boot_count != boot || self.hosts[host].daemon.is_some() {
             return;
         }
-        // First end the actions of an earlier daemon.
+        // First kill the agent actions that the previous daemon left running.
         if !planted(Planted::AdoptsWithoutJournal) {
             for (_, action) in std::mem::take(&mut self.hosts[host].running_actions) {
                 let took_effect = self.rng.one_in(2);
@@ -332,12 +334,12 @@ impl Sim {
         let daemon_id = self.last_serial;
         let boot = self.boot_id(host);
         let now = self.now;
-        let table = self.new_table(host, self.hosts[host].incarnation_counter + 1);
+        let heartbeat_table = self.new_heartbeat_table(host, self.hosts[host].incarnation_counter + 1);
         let machine = &mut self.hosts[host];
         machine.incarnation_counter += 1;
         machine.heard_peers.clear();
         // Drop the heartbeats that arrived while no daemon was listening.
-        machine.inbox.retain(|(at, _)| *at > now);
+        machine.heartbeat_inbox.retain(|(at, _)| *at > now);
         let incarnation = Incarnation { boot, counter: machine.incarnation_counter };
         let facts = JoinInfo {
             addresses: Vec::new(),
@@ -353,25 +355,25 @@ impl Sim {
             id: daemon_id,
             node,
             incarnation,
-            table,
-            last_lease: None,
+            heartbeat_table,
+            last_lease_start: None,
             state_index,
             wake_at: None,
             started_at: now,
             watched_instances: BTreeSet::new(),
-            wake_ups: RateCounter::default(),
+            wake_up_counter: RateCounter::default(),
         });
         self.trace_step(|| format!("the daemon of n{} starts", host + 1));
         // The daemon starts with the state on its own disk, however old it is.
         let state = Arc::clone(&self.states[state_index]);
         let graph = self.graph(state_index);
-        let sets = self.hosts[host].disk.memory.records.keys().cloned().collect();
-        self.step_daemon(host, [Event::FileSetsFound(sets), Event::CommittedWith { state, graph }]);
+        let file_set_ids = self.hosts[host].disk.memory.records.keys().cloned().collect();
+        self.step_daemon(host, [Event::FileSetsFound(file_set_ids), Event::CommittedWith { state, graph }]);
         self.enqueue(5, SimEvent::DeliverState { host, daemon_id });
     }
 
-    /// Records the reloads whose end the previous daemon did not report. The new daemon uses the parameters of the
-    /// start, whether the reload took effect or not.
+    /// Records the reloads whose outcome the previous daemon did not report. The new daemon uses the parameters with
+    /// which the service was started, whether or not the reload took effect.
     fn mark_interrupted_reloads(&mut self, host: usize) {
         let state = Arc::clone(self.newest_state());
         let claims = state.claims_on(&self.hosts[host].name).filter(|(_, claim)| claim.phase == Phase::Reloading);
@@ -406,7 +408,7 @@ impl Sim {
             return;
         }
         daemon.wake_at = None;
-        if daemon.wake_ups.record(now) > MAX_WAKES_PER_SECOND {
+        if daemon.wake_up_counter.record(now) > MAX_WAKES_PER_SECOND {
             return self.report_violation(Invariant::Rest, format!("the daemon of n{} spins", host + 1));
         }
         self.step_daemon(host, [Event::Tick]);
@@ -429,7 +431,7 @@ impl Sim {
         let daemon_id = daemon.id;
         let effects = daemon.node.step_all(clock, wall_ms, events);
         let wake_at = daemon.node.next_wake();
-        let wake_at = wake_at.map(|at| machine.true_time(at).max(now + 1));
+        let wake_at = wake_at.map(|at| machine.to_simulated_time(at).max(now + 1));
         let daemon = machine.daemon.as_mut().expect("the daemon has just made a step");
         if let Some(at) = wake_at
             && daemon.wake_at.is_none_or(|scheduled_at| at < scheduled_at)
@@ -478,7 +480,7 @@ impl Sim {
             }
             Effect::AcknowledgeHeartbeats { acks } => {
                 if let Some(daemon) = self.daemon(host, daemon_id) {
-                    daemon.table.acknowledge(acks);
+                    daemon.heartbeat_table.acknowledge(acks);
                 }
             }
             Effect::ArmWatchdog { timeout, .. } => self.arm_watchdog(host, daemon_id, timeout),
@@ -490,8 +492,8 @@ impl Sim {
                 self.check_exit(host, clean);
                 self.hosts[host].daemon = None;
                 self.checker.forget_daemon(host);
-                // This daemon is not started again. In reality it keeps running, and tells the operator how the node
-                // can join again.
+                // Do not restart the daemon of a host that `hafen recover` has excluded. A real daemon keeps running in
+                // this case, but only to tell the operator how to join again.
                 if self.hosts[host].exclusion == Some(RetirementReason::LeftBehind) {
                     return;
                 }

@@ -32,24 +32,25 @@ use machines::SimHost;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// The wall time at the beginning, ms.
+/// The wall-clock time at the start of a simulation, in ms.
 pub const START_WALL_MS: u64 = 1_000_000_000;
-/// The interval of heartbeats, ms. Long enough for a fast simulation, and short enough that no daemon mistakes the gap
-/// for a stall of its own.
+/// The interval of heartbeats, in ms. A longer interval makes the simulation faster, but a daemon would then conclude
+/// from the gaps that it had stalled itself.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 400;
-/// The time in which the cluster must reach its final state after the last fault, ms. Fencing may be in quarantine, and
-/// failures must expire.
+/// The time within which the cluster must reach its final state after the last fault, in ms. It is long, because
+/// fencing may be held back for a while and recorded failures must expire.
 const CONVERGENCE_TIMEOUT_MS: u64 = 150_000;
-/// The additional time if a machine is lost for good, ms. A node that nobody has heard since the start becomes suspect
-/// only after this grace period for joins.
+/// Extra time for reaching the final state if a machine is lost permanently, in ms. A node that has sent no heartbeat
+/// since the cluster started becomes suspect only after this grace period.
 const JOIN_GRACE_MS: u64 = 120_000;
 /// How long the cluster must stay in its final state, ms.
 const STABLE_PERIOD_MS: u64 = 1_500;
-/// In this percentage of the seeds, the final state is watched for [`LONG_STABLE_PERIOD_MS`]. In this time, the log may
-/// get at most [`MAX_IDLE_ENTRIES`].
+/// The percentage of runs in which the final state is observed for [`LONG_STABLE_PERIOD_MS`]. During that time, the
+/// cluster may write at most [`MAX_IDLE_ENTRIES`] log entries.
 const LONG_STABLE_PERCENT: u64 = 4;
 const LONG_STABLE_PERIOD_MS: u64 = 12_000;
-/// The log entries that an idle cluster may write: ticks, and late repetitions of a leader.
+/// The maximum number of log entries that an idle cluster may write. It allows for clock ticks, and for proposals that
+/// a leader repeats late.
 const MAX_IDLE_ENTRIES: usize = 8;
 
 #[derive(Debug, Clone)]
@@ -161,17 +162,17 @@ pub enum SimEvent {
     },
     InjectFault(usize),
     ApplyRecovery(RecoveryStep),
-    /// The next step of work on a guest.
+    /// Runs the next step of a guest task, such as a start or a migration.
     GuestTaskStep {
         host: usize,
         task: u64,
     },
-    PushSpec,
+    PushPendingSpec,
     EndAllFaults,
 }
 
 impl SimEvent {
-    /// The host that must be awake for this event. Otherwise the event is delayed until it is.
+    /// The host that handles this event. If that host is suspended, the event is delayed until it resumes.
     fn required_host(&self) -> Option<usize> {
         match self {
             Self::DeliverState { host, .. }
@@ -199,13 +200,13 @@ impl SimEvent {
             | Self::DaemonStart { .. }
             | Self::InjectFault(_)
             | Self::ApplyRecovery(_)
-            | Self::PushSpec
+            | Self::PushPendingSpec
             | Self::EndAllFaults => None,
         }
     }
 }
 
-/// Numbers about a run.
+/// Statistics of one simulation run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct RunStats {
     pub faults: u64,
@@ -213,11 +214,11 @@ pub struct RunStats {
     pub simulated_ms: u64,
     pub fences: u64,
     pub starts: u64,
-    /// Operations on clones with `notify` that ran after their instances had been notified.
+    /// The number of operations on clones with `notify` that ran after the replicas had been notified.
     pub notified_ops: u64,
     pub reloads: u64,
     pub contradictions: u64,
-    /// Services that moved to another host without a stop.
+    /// The number of live migrations.
     pub migrations: u64,
 }
 
@@ -225,33 +226,36 @@ pub struct RunStats {
 #[derive(Clone)]
 pub struct Sim {
     pub rng: Rng,
+    /// The simulated time, in ms since the start.
     pub now: u64,
+    /// A counter that provides unique ids, and that orders events with the same time.
     pub(super) last_serial: u64,
     queue: BTreeMap<(u64, u64), SimEvent>,
     pub hosts: Vec<SimHost>,
     pub(super) voter_names: Vec<NodeId>,
     /// When the set of voters last changed.
-    pub(super) voters_since: u64,
+    pub(super) voters_changed_at: u64,
     /// Directions (from, to) in which no message passes, with the number of faults that block each.
     pub cut_links: BTreeMap<(usize, usize), usize>,
     /// Directions in which heartbeats pass but requests do not.
     pub tcp_cut_links: BTreeSet<(usize, usize)>,
     /// Directions in which messages get lost, with the percentage.
     pub lossy_links: BTreeMap<(usize, usize), u64>,
-    /// At least one node is fenced by its watchdog.
+    /// Whether at least one node uses its watchdog as its fencing device.
     pub(super) has_watchdogs: bool,
-    /// The number of proposals whose answers will still get lost.
-    pub answers_to_lose: u32,
+    /// How many of the next proposals lose their reply, so that the proposer never learns the outcome.
+    pub proposal_replies_to_lose: u32,
     pub log: SimLog,
     pub forge: SimForge,
-    pub guests: super::guests::GuestWorld,
+    pub guests: super::guests::SharedGuestState,
     pub databases: replication::SimDatabases,
-    /// Set once a commit of `commits` was made.
+    /// The changing manifests of the module `commits`. `None` until the first [`Fault::Commit`].
     pub manifests: Option<super::commits::SimManifests>,
-    /// The spec of the next push.
+    /// The spec that the simulated git repository holds. The next push sends it to the cluster.
     pub spec: Spec,
-    /// The digest of the last push.
+    /// The digest of the spec that was pushed last.
     pub(super) pushed_digest: Option<Digest>,
+    /// The cluster state after each committed log entry, by log index.
     pub states: Vec<Arc<State>>,
     pub(super) graphs: Vec<Option<Arc<Graph>>>,
     pub(super) faults: Vec<PlannedFault>,
@@ -259,7 +263,7 @@ pub struct Sim {
     pub stats: RunStats,
     first_violation: Option<Violation>,
     trace: Option<Vec<TraceLine>>,
-    /// From this time on, all faults and their repairs are over.
+    /// The simulated time at which all faults end.
     pub(super) faults_end_at: u64,
     pub(super) have_faults_ended: bool,
     /// When an operator last did something after the end of the faults.
@@ -288,11 +292,11 @@ pub struct TraceLine {
     pub level: TraceLevel,
 }
 
-/// The moment since which the cluster has had nothing left to do.
+/// A period in which the cluster has had nothing left to do.
 #[derive(Clone, Copy)]
 struct StablePeriod {
-    since: u64,
-    /// The number of committed states at that moment.
+    started_at: u64,
+    /// The number of committed states at the start of the period.
     state_count: usize,
 }
 
@@ -321,12 +325,12 @@ impl Sim {
             queue: BTreeMap::new(),
             log: SimLog::new(hosts.len()),
             voter_names: hosts.iter().filter(|host| host.is_voter).map(|host| host.name.clone()).collect(),
-            voters_since: 0,
+            voters_changed_at: 0,
             hosts,
             cut_links: BTreeMap::new(),
             tcp_cut_links: BTreeSet::new(),
             lossy_links: BTreeMap::new(),
-            answers_to_lose: 0,
+            proposal_replies_to_lose: 0,
             has_watchdogs: schedule.spec.devices.values().any(FencingDevice::is_watchdog),
             forge: SimForge::default(),
             guests: Default::default(),
@@ -351,7 +355,7 @@ impl Sim {
             sim.enqueue(at, SimEvent::Boot { host, boot: 0 });
         }
         sim.enqueue(0, SimEvent::SendHeartbeats);
-        sim.enqueue(1_200, SimEvent::PushSpec);
+        sim.enqueue(1_200, SimEvent::PushPendingSpec);
         sim
     }
 
@@ -365,9 +369,9 @@ impl Sim {
         for (index, planned) in schedule.faults.iter().enumerate() {
             self.enqueue(planned.at_ms.saturating_sub(now), SimEvent::InjectFault(index));
         }
-        let last_end =
+        let last_fault_end_ms =
             schedule.faults.iter().map(|planned| planned.at_ms + planned.fault.duration_ms()).max().unwrap_or(0);
-        self.faults_end_at = last_end.max(now) + 1_000;
+        self.faults_end_at = last_fault_end_ms.max(now) + 1_000;
         self.enqueue(self.faults_end_at - now, SimEvent::EndAllFaults);
     }
 
@@ -414,14 +418,14 @@ impl Sim {
         self.queue.insert((self.now + delay_ms, self.last_serial), sim_event);
     }
 
-    /// Whether such a command has been sent and may still be committed.
+    /// Whether a command for which `matches` returns true has been proposed and may still be committed.
     pub(super) fn is_command_in_flight(&self, matches: impl Fn(&Command) -> bool) -> bool {
-        let sent = self.queue.values().filter_map(|sim_event| {
+        let sent_commands = self.queue.values().filter_map(|sim_event| {
             let SimEvent::ProposalArrives { commands, .. } = sim_event else { return None };
             Some(commands)
         });
-        let written = self.log.slots[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
-        sent.chain(written).flatten().any(matches)
+        let uncommitted_commands = self.log.slots[self.log.committed_len..].iter().map(|slot| &slot.entry.commands);
+        sent_commands.chain(uncommitted_commands).flatten().any(matches)
     }
 
     pub fn newest_state(&self) -> &Arc<State> {
@@ -451,7 +455,7 @@ impl Sim {
         self.have_faults_ended
     }
 
-    /// The graph of a committed state. It is the same for every node, so it is computed only once.
+    /// The graph of planned actions for a committed state. It is the same on every node, so it is computed only once.
     pub fn graph(&mut self, state_index: usize) -> Arc<Graph> {
         if let Some(graph) = &self.graphs[state_index] {
             return Arc::clone(graph);
@@ -464,7 +468,7 @@ impl Sim {
 
     /// Runs until the end: first the faults, then until the cluster has nothing left to do.
     pub fn run(&mut self) -> Result<RunStats, Violation> {
-        let mut stable: Option<StablePeriod> = None;
+        let mut stable_period: Option<StablePeriod> = None;
         while let Some(((at, _), sim_event)) = self.queue.pop_first() {
             self.now = at;
             let is_heartbeat = matches!(sim_event, SimEvent::SendHeartbeats);
@@ -474,19 +478,21 @@ impl Sim {
                 continue;
             }
             if let Some(problem) = self.convergence_problem() {
-                stable = None;
+                stable_period = None;
                 self.check_convergence_deadline(&problem);
                 self.take_violation()?;
                 continue;
             }
             let required_ms = if self.uses_long_stable_period { LONG_STABLE_PERIOD_MS } else { STABLE_PERIOD_MS };
-            match stable {
-                Some(period) if period.since >= self.last_operator_action_at => {
-                    if self.now > period.since + required_ms {
+            match stable_period {
+                Some(period) if period.started_at >= self.last_operator_action_at => {
+                    if self.now > period.started_at + required_ms {
                         return self.finish(period);
                     }
                 }
-                Some(_) | None => stable = Some(StablePeriod { since: self.now, state_count: self.states.len() }),
+                Some(_) | None => {
+                    stable_period = Some(StablePeriod { started_at: self.now, state_count: self.states.len() })
+                }
             }
             self.take_violation()?;
         }
@@ -494,9 +500,9 @@ impl Sim {
     }
 
     /// Runs the final checks of a cluster that has been stable for long enough.
-    fn finish(&mut self, stable: StablePeriod) -> Result<RunStats, Violation> {
-        self.check_idle_entries(self.states.len() - stable.state_count, MAX_IDLE_ENTRIES);
-        self.check_replicas();
+    fn finish(&mut self, stable_period: StablePeriod) -> Result<RunStats, Violation> {
+        self.check_idle_entries(self.states.len() - stable_period.state_count, MAX_IDLE_ENTRIES);
+        self.check_snapshot_replay();
         self.stats.entries = self.states.len() as u64;
         self.stats.simulated_ms = self.now;
         self.take_violation()?;
@@ -524,7 +530,7 @@ impl Sim {
         if has_lost_host { CONVERGENCE_TIMEOUT_MS + JOIN_GRACE_MS } else { CONVERGENCE_TIMEOUT_MS }
     }
 
-    /// Runs until the given time. For scripts. Returns an error if an invariant is broken.
+    /// Runs the simulation until the simulated time `until`. Returns an error if an invariant is violated.
     pub fn run_until(&mut self, until: u64) -> Result<(), Violation> {
         while let Some(entry) = self.queue.first_entry() {
             if entry.key().0 > until {
@@ -557,7 +563,7 @@ impl Sim {
             SimEvent::SendHeartbeats => {
                 self.send_heartbeats();
                 self.tick_guests();
-                self.write_data();
+                self.write_to_databases();
             }
             SimEvent::GuestTaskStep { task, .. } => self.step_task(task),
             SimEvent::PollDaemons => self.poll_daemons(),
@@ -615,17 +621,17 @@ impl Sim {
             SimEvent::DaemonStart { host, boot } => self.start_daemon(host, boot),
             SimEvent::InjectFault(index) => self.apply_fault(index),
             SimEvent::ApplyRecovery(recovery) => self.apply_recovery(recovery),
-            SimEvent::PushSpec => self.push(),
+            SimEvent::PushPendingSpec => self.push(),
             SimEvent::EndAllFaults => self.end_all_faults(),
         }
     }
 
-    /// Makes the next action of this kind for a service go wrong on a host.
-    pub fn break_agent(&mut self, host: usize, service_id: ServiceId, kind: ActionKind, mode: Behavior) {
-        self.hosts[host].next_action_faults.insert((service_id, kind), mode);
+    /// Injects a fault into the next agent action of this kind for a service on a host.
+    pub fn break_agent(&mut self, host: usize, service_id: ServiceId, kind: ActionKind, behavior: Behavior) {
+        self.hosts[host].next_action_faults.insert((service_id, kind), behavior);
     }
 
-    /// Adds a fault that happens immediately. For scripts.
+    /// Injects a fault immediately.
     pub fn inject_fault(&mut self, fault: Fault) {
         self.faults.push(PlannedFault { at_ms: self.now, fault });
         self.apply_fault(self.faults.len() - 1);

@@ -12,19 +12,19 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// What the checkers know about one host that hears another.
+/// What one host has received from a peer. Only the checkers use this.
 #[derive(Debug, Clone)]
 pub struct HeardPeer {
     boot: BootId,
     last_heard_at: u64,
-    /// Since when the heartbeats have arrived without a gap.
-    steady_since: u64,
+    /// The time since which the peer's heartbeats have arrived without a gap.
+    uninterrupted_since: u64,
 }
 
-/// Heartbeats that are further apart than this, ms, have a gap.
+/// The maximum time between two heartbeats, in ms, that still counts as uninterrupted contact.
 const MAX_HEARTBEAT_GAP_MS: u64 = 1_000;
-/// How long after a round of heartbeats the hosts read them, ms. All heartbeats without an extra delay have arrived by
-/// then.
+/// The delay between sending the heartbeats and reading them, in ms. By then, all heartbeats on links of normal speed
+/// have arrived.
 const POLL_DELAY_MS: u64 = 15;
 /// The maximum number of heartbeats that wait for a daemon or are on their way to it. Further ones are lost, as with a
 /// full buffer.
@@ -46,7 +46,7 @@ impl Sim {
         from == to || !self.cut_links.contains_key(&(from, to))
     }
 
-    /// Whether the cluster has continued without this host. Such a host has other keys, or none.
+    /// Whether `hafen recover` has excluded this host. The simulation exchanges no heartbeats with such a host.
     fn is_left_behind(&self, host: usize) -> bool {
         self.hosts[host].exclusion == Some(RetirementReason::LeftBehind)
     }
@@ -81,16 +81,16 @@ impl Sim {
             self.read_inbox(from);
             let now = self.hosts[from].monotonic_clock(self.now);
             let name = self.hosts[from].name.clone();
-            let wall = self.wall_clock_ms(from);
+            let wall_ms = self.wall_clock_ms(from);
             let Some(daemon) = &mut self.hosts[from].daemon else { continue };
-            daemon.table.set_log_progress(daemon.node.own_log_progress());
+            daemon.heartbeat_table.set_log_progress(daemon.node.own_log_progress());
             let beat = Heartbeat {
                 from: name,
                 incarnation: daemon.incarnation.clone(),
-                seq: daemon.table.next_seq(now),
+                seq: daemon.heartbeat_table.next_seq(now),
                 link: 0,
-                log_progress: daemon.table.log_progress_at(now, wall),
-                heard: daemon.table.heard_entries(),
+                log_progress: daemon.heartbeat_table.log_progress_at(now, wall_ms),
+                heard: daemon.heartbeat_table.heard_entries(),
             };
             let beat = Arc::new(beat);
             for to in 0..self.hosts.len() {
@@ -99,7 +99,7 @@ impl Sim {
                     && !self.is_left_behind(from)
                     && !self.is_left_behind(to)
                 {
-                    self.send_beat(from, to, &beat);
+                    self.send_heartbeat(from, to, &beat);
                 }
             }
         }
@@ -108,7 +108,7 @@ impl Sim {
     }
 
     /// Sends a heartbeat. It may be lost, or arrive twice.
-    fn send_beat(&mut self, from: usize, to: usize, beat: &Arc<Heartbeat>) {
+    fn send_heartbeat(&mut self, from: usize, to: usize, beat: &Arc<Heartbeat>) {
         let is_lossy_link = self.lossy_links.contains_key(&(from, to));
         if self.drops_message(from, to) {
             return;
@@ -121,7 +121,7 @@ impl Sim {
         }
     }
 
-    /// Passes the news from heartbeats and from the log to every daemon.
+    /// Passes the current heartbeat contacts, the leadership and any new state to every running daemon.
     pub fn poll_daemons(&mut self) {
         let newest_index = self.states.len() - 1;
         for host in 0..self.hosts.len() {
@@ -144,17 +144,17 @@ impl Sim {
             self.step_daemon(host, events);
         }
         self.check_isolated_hosts();
-        self.check_followers();
+        self.check_blocked_node_becomes_suspect();
     }
 
-    /// The lease of a host, if it has changed.
+    /// The event that tells a daemon that its watchdog lease was renewed. `None` if the lease is unchanged.
     fn lease_event(&mut self, host: usize) -> Option<Event> {
         let daemon = self.hosts[host].daemon.as_mut()?;
-        let sent_at = daemon.table.contacts().lease_start?;
-        if daemon.last_lease == Some(sent_at) {
+        let sent_at = daemon.heartbeat_table.contacts().lease_start?;
+        if daemon.last_lease_start == Some(sent_at) {
             return None;
         }
-        daemon.last_lease = Some(sent_at);
+        daemon.last_lease_start = Some(sent_at);
         Some(Event::LeaseRenewed { sent_at })
     }
 
@@ -163,7 +163,7 @@ impl Sim {
         let now = self.now;
         let resumed_at = self.hosts[host].paused_until;
         let mut arrived_beats = Vec::new();
-        self.hosts[host].inbox.retain(|(at, beat)| {
+        self.hosts[host].heartbeat_inbox.retain(|(at, beat)| {
             let has_arrived = *at <= now;
             if has_arrived {
                 // A suspended machine receives nothing until it resumes.
@@ -174,70 +174,72 @@ impl Sim {
         arrived_beats.sort_by_key(|(at, _)| *at);
         let clock = self.hosts[host].monotonic_clock(now);
         let Some(daemon) = &mut self.hosts[host].daemon else { return };
-        daemon.table.begin_receive(clock);
+        daemon.heartbeat_table.begin_receive(clock);
         for (at, beat) in arrived_beats {
             let arrived_at = self.hosts[host].monotonic_clock(at);
             let Some(daemon) = &mut self.hosts[host].daemon else { return };
-            // Same rule as in the heartbeat thread: a beat that was not there at the last reading arrived after it.
-            let arrived_at = arrived_at.max(daemon.table.contacts().as_of);
-            if daemon.table.accept(&beat, arrived_at).is_err() {
+            // Like the real heartbeat thread, never date a heartbeat earlier than the previous read of the inbox.
+            let arrived_at = arrived_at.max(daemon.heartbeat_table.contacts().as_of);
+            if daemon.heartbeat_table.accept(&beat, arrived_at).is_err() {
                 continue;
             }
-            // A beat counts only if its boot represents the peer. A boot that has never heard this host may be a
-            // recording, so a boot that has heard it comes first.
-            let peer = daemon.table.contacts().peers.get(&beat.from);
+            // Record the heartbeat only if it comes from the boot that the table regards as the peer's current one. The
+            // table prefers a boot that has heard this host, because the heartbeats of any other boot may be replayed.
+            let peer = daemon.heartbeat_table.contacts().peers.get(&beat.from);
             if peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == beat.incarnation) {
                 let from = self.host_index(&beat.from);
                 self.hosts[host].record_heartbeat(from, &beat.incarnation.boot, at);
             }
         }
         if let Some(daemon) = &mut self.hosts[host].daemon {
-            daemon.table.finish_receive(clock);
+            daemon.heartbeat_table.finish_receive(clock);
         }
     }
 
-    /// The heartbeat table of a daemon that starts. It listens for all other hosts.
-    pub fn new_table(&self, host: usize, counter: u64) -> HeartbeatTable {
+    /// Creates the heartbeat table for a daemon that is starting. All other hosts are its peers.
+    pub fn new_heartbeat_table(&self, host: usize, counter: u64) -> HeartbeatTable {
         let machine = &self.hosts[host];
         let now = machine.monotonic_clock(self.now);
         let interval = Duration::from_millis(HEARTBEAT_INTERVAL_MS);
         let incarnation = hafen_model::Incarnation { boot: self.boot_id(host), counter };
         let stall_threshold = FailureDetection::DEFAULT.suspect_after / 2;
-        let mut table = HeartbeatTable::new(machine.name.clone(), incarnation, interval, stall_threshold, now);
+        let mut heartbeat_table =
+            HeartbeatTable::new(machine.name.clone(), incarnation, interval, stall_threshold, now);
         let peers: BTreeMap<NodeId, usize> = self.hosts.iter().map(|host| (host.name.clone(), 1)).collect();
-        table.set_peers(&peers, now);
-        table
+        heartbeat_table.set_peers(&peers, now);
+        heartbeat_table
     }
 
-    /// Whether an awake host has heard this boot of another host without a gap for at least `ms`.
-    pub fn hears_steadily(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
+    /// Whether `host` is running and has received heartbeats from this boot of `other` without a gap for at least `ms`
+    /// milliseconds.
+    pub fn hears_without_gap(&self, host: usize, other: usize, boot: &BootId, ms: u64) -> bool {
         let Some(heard_peer) = self.hosts[host].heard_peers.get(&other) else { return false };
         self.is_awake(host)
             && heard_peer.boot == *boot
             && self.now - heard_peer.last_heard_at <= MAX_HEARTBEAT_GAP_MS
-            && self.now - heard_peer.steady_since >= ms
+            && self.now - heard_peer.uninterrupted_since >= ms
     }
 
     fn heartbeat_snapshots(&self, host: usize) -> (ContactSnapshot, ProgressSnapshot) {
         let Some(daemon) = &self.hosts[host].daemon else { return Default::default() };
-        let contacts = daemon.table.contacts();
+        let contacts = daemon.heartbeat_table.contacts();
         (ContactSnapshot::from_table(contacts), ProgressSnapshot::from_table(contacts, None))
     }
 }
 
 impl super::machines::SimHost {
     fn queue_heartbeat(&mut self, arrives_at: u64, beat: &Arc<Heartbeat>) {
-        if self.inbox.len() < MAX_INBOX_LEN {
-            self.inbox.push((arrives_at, Arc::clone(beat)));
+        if self.heartbeat_inbox.len() < MAX_INBOX_LEN {
+            self.heartbeat_inbox.push((arrives_at, Arc::clone(beat)));
         }
     }
 
     fn record_heartbeat(&mut self, from: usize, boot: &BootId, at: u64) {
-        let recent = self.heard_peers.get(&from).filter(|previous| {
+        let recent_contact = self.heard_peers.get(&from).filter(|previous| {
             &previous.boot == boot && at.saturating_sub(previous.last_heard_at) <= MAX_HEARTBEAT_GAP_MS
         });
-        let steady_since = recent.map_or(at, |previous| previous.steady_since);
-        self.heard_peers.insert(from, HeardPeer { boot: boot.clone(), last_heard_at: at, steady_since });
+        let uninterrupted_since = recent_contact.map_or(at, |previous| previous.uninterrupted_since);
+        self.heard_peers.insert(from, HeardPeer { boot: boot.clone(), last_heard_at: at, uninterrupted_since });
     }
 }
 
@@ -252,7 +254,7 @@ mod tests {
     fn three_node_sim() -> Sim {
         let mut builder = SimSpecBuilder::new(&["n1", "n2", "n3"]);
         builder.resources(&["db"]);
-        builder.locate("db", "n2", Strength::Preferred, 5);
+        builder.add_location("db", "n2", Strength::Preferred, 5);
         builder.spec.resources.values_mut().for_each(shorten_timeouts);
         let mut sim = Sim::new(&Schedule::without_faults(1, builder.spec));
         sim.run_until(30_000).unwrap();

@@ -1,6 +1,7 @@
 //! Replicated data in the simulated world: a primary takes numbered writes, and replicas follow it or lag.
 //!
-//! The checkers compare what a replica truly has with what was written. They read no record of the log.
+//! The checkers compare the writes that a replica really has with all writes that were made. They do not rely on what
+//! the cluster state records about the replicas.
 
 use super::agents::{ServiceId, claim_runs_service, instance_service_id, resource_service_id};
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
@@ -10,10 +11,11 @@ use hafen_reconcile::Event;
 use hafen_state::{Command, Membership, STRICT_LEVEL};
 use std::collections::BTreeMap;
 
-/// The window of lost writes of docs/safety.md with the times of a schedule, ms: an interval of 3 s, two answers of
-/// `promoteIf`, and two monitors of the primary of 3 s each.
+/// The maximum period of writes that a failover may lose, in ms (see docs/safety.md). With the settings of a schedule,
+/// it consists of a check interval of 3 s, two runs of `promoteIf`, and two monitors of the primary, at 3 s each.
 const LOSS_WINDOW_MS: u64 = 15_000;
-/// The same for a replica whose node is suspect. The log takes it out of sync at once.
+/// The maximum period of writes that a failover may lose if the promoted replica's node was suspect, in ms. It is
+/// short, because the cluster marks such a replica as out of sync at once.
 const SUSPECT_LOSS_WINDOW_MS: u64 = 2 * HEARTBEAT_INTERVAL_MS;
 
 /// The data of all replicated services.
@@ -22,27 +24,29 @@ pub struct SimDatabases(BTreeMap<ServiceId, SimDatabase>);
 
 #[derive(Debug, Clone, Default)]
 struct SimDatabase {
-    /// The number of the last write.
+    /// The sequence number of the last write to this database.
     last_write: u64,
-    /// The host that took it.
+    /// The host whose primary accepted the last write.
     last_writer: Option<usize>,
     replicas: BTreeMap<usize, DatabaseReplica>,
 }
 
 #[derive(Debug, Clone, Default)]
 struct DatabaseReplica {
-    /// The number of its last write.
-    replicated_write: u64,
+    /// The sequence number of the last write that this replica has received.
+    last_replicated_write: u64,
     lags_until: u64,
-    /// While it lags, its `promoteIf` hangs instead of failing.
+    /// Whether the replica's `promoteIf` command hangs, instead of failing, while the replica lags.
     sync_check_hangs: bool,
-    /// For how long it has missed writes while the cluster could notice that, and while its node was suspect, ms.
-    missed_ms: u64,
-    missed_suspect_ms: u64,
-    /// It has missed more writes than the window allows.
+    /// How long this replica has missed writes while the cluster was able to notice that, in ms.
+    noticeable_lag_ms: u64,
+    /// How long this replica has missed writes while its node was suspect, in ms.
+    lag_while_suspect_ms: u64,
+    /// Whether this replica has missed more writes than a failover may lose, so that it must not be promoted.
     is_stale: bool,
-    /// It has writes that an operator has not given up.
-    is_protected: bool,
+    /// Whether this replica has writes that the new primary lacks. They must not be discarded until an operator allows
+    /// it.
+    has_protected_writes: bool,
 }
 
 impl SimDatabase {
@@ -53,22 +57,27 @@ impl SimDatabase {
 
 impl DatabaseReplica {
     fn catch_up(&mut self, last_write: u64) {
-        *self = Self { replicated_write: last_write, is_protected: self.is_protected, ..Self::default() };
+        *self = Self {
+            last_replicated_write: last_write,
+            has_protected_writes: self.has_protected_writes,
+            ..Self::default()
+        };
     }
 }
 
 impl Sim {
-    /// Lets every primary take one write, and the replicas that reach it follow.
-    pub fn write_data(&mut self) {
+    /// Simulates one write on every primary, and replicates it to the replicas that the primary can reach.
+    pub fn write_to_databases(&mut self) {
         let service_ids: Vec<ServiceId> = self.databases.0.keys().cloned().collect();
         for service_id in service_ids {
             if let Some(primary) = self.primary_of(&service_id) {
-                self.take_write(&service_id, primary);
+                self.write_to_primary(&service_id, primary);
             }
         }
     }
 
-    /// The host whose replica takes writes. Clients reach it only once the log has its promotion.
+    /// The host on which the service's primary accepts writes. Clients reach a primary only after its promotion is
+    /// committed.
     fn primary_of(&self, service_id: &ServiceId) -> Option<usize> {
         let state = self.newest_state();
         for (key, claim) in state.claims.iter().filter(|(_, claim)| claim.role == Role::Promoted) {
@@ -91,11 +100,11 @@ impl Sim {
         None
     }
 
-    fn take_write(&mut self, service_id: &ServiceId, primary: usize) {
+    fn write_to_primary(&mut self, service_id: &ServiceId, primary: usize) {
         let is_new_primary = self.database(service_id).last_writer.replace(primary) != Some(primary);
         self.database(service_id).last_write += 1;
         let last_write = self.database(service_id).last_write;
-        let is_primary_observable = self.is_observable(primary);
+        let can_primary_report = self.can_report_promptly(primary);
         for host in 0..self.hosts.len() {
             if host == primary || self.is_replicating(service_id, host, primary) {
                 self.database(service_id).replica(host).catch_up(last_write);
@@ -103,15 +112,15 @@ impl Sim {
             }
             let member = self.newest_state().nodes.get(&self.hosts[host].name);
             let is_suspect = member.is_some_and(|node| node.membership != Membership::Online);
-            let can_report = self.is_observable(host);
+            let can_report = self.can_report_promptly(host);
             let replica = self.database(service_id).replica(host);
-            replica.missed_ms =
-                if is_primary_observable && can_report { replica.missed_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
-            replica.missed_suspect_ms =
-                if is_primary_observable && is_suspect { replica.missed_suspect_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
+            replica.noticeable_lag_ms =
+                if can_primary_report && can_report { replica.noticeable_lag_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
+            replica.lag_while_suspect_ms =
+                if can_primary_report && is_suspect { replica.lag_while_suspect_ms + HEARTBEAT_INTERVAL_MS } else { 0 };
             replica.is_stale |=
-                replica.missed_ms > LOSS_WINDOW_MS || replica.missed_suspect_ms > SUSPECT_LOSS_WINDOW_MS;
-            // A replica must have caught up with the current primary.
+                replica.noticeable_lag_ms > LOSS_WINDOW_MS || replica.lag_while_suspect_ms > SUSPECT_LOSS_WINDOW_MS;
+            // A replica that misses the first write of a new primary is stale until it catches up.
             replica.is_stale |= is_new_primary && last_write > 1;
         }
     }
@@ -128,8 +137,9 @@ impl Sim {
             && replica.is_none_or(|replica| replica.lags_until <= self.now)
     }
 
-    /// Whether the cluster can learn from this host without delay. The window of lost writes grows by any other time.
-    fn is_observable(&self, host: usize) -> bool {
+    /// Whether a report from this host would be committed without delay. Only while this is true does a replica's lag
+    /// count against [`LOSS_WINDOW_MS`].
+    fn can_report_promptly(&self, host: usize) -> bool {
         let Some(leader) = self.log.leader.filter(|leader| self.has_majority(*leader)) else { return false };
         let machine = &self.hosts[host];
         let member = self.newest_state().nodes.get(&machine.name).filter(|node| node.membership == Membership::Online);
@@ -144,17 +154,18 @@ impl Sim {
             && self.can_reach(leader, host)
             && has_no_delays
             && self.lossy_links.is_empty()
-            && self.answers_to_lose == 0
+            && self.proposal_replies_to_lose == 0
     }
 
-    /// Runs a `promoteIf`: a replica catches up if it follows the primary.
+    /// Simulates the `promoteIf` command on a host. It succeeds if the replica receives the primary's writes.
     pub fn run_sync_check(&mut self, host: usize, daemon_id: u64, resource: ResourceId) {
         let Some(service_id) = self.target_service_id(&resource) else { return };
         let is_in_sync =
             self.primary_of(&service_id).is_some_and(|primary| self.is_replicating(&service_id, host, primary));
         if is_in_sync {
-            // The primary has taken a write before anybody can have followed it.
-            self.write_data();
+            // Simulate a write first, so that the replica has really caught up with the current primary when the check
+            // succeeds.
+            self.write_to_databases();
         }
         let now = self.now;
         let replica = self.database(&service_id).replica(host);
@@ -191,11 +202,12 @@ impl Sim {
         self.databases.0.values().filter_map(|database| database.last_writer).collect()
     }
 
-    /// Checks that only a current replica is promoted, and that `rejoin` drops only writes that an operator gave up.
+    /// Checks that no stale replica is promoted, and that `rejoin` discards writes only if an operator has allowed
+    /// that.
     pub fn check_replica_data(&mut self, host: usize, request: &AgentRequest) {
         let Some(daemon) = &self.hosts[host].daemon else { return };
-        let own_claim = self.newest_state().claim_on(&request.instance.resource, &self.hosts[host].name);
-        let state_at_grant = own_claim.and_then(|claim| self.states.get(claim.changed_at.0 as usize));
+        let host_claim = self.newest_state().claim_on(&request.instance.resource, &self.hosts[host].name);
+        let state_at_grant = host_claim.and_then(|claim| self.states.get(claim.changed_at.0 as usize));
         let has_sync_check = [&self.states[daemon.state_index], state_at_grant.unwrap_or(self.newest_state())]
             .iter()
             .all(|state| state.spec().is_some_and(|spec| spec.files.has_promote_if(&request.instance.resource)));
@@ -204,7 +216,8 @@ impl Sim {
             || self.hosts.iter().any(|other| other.falsely_fenced_boot.is_some())
             || self.hosts[host].is_exempt()
         {
-            // Nothing is promised in these cases, so the data of a promoted replica counts as current from now on.
+            // hafen gives no guarantee about lost writes without `promoteIf`, after a false fencing report, or on an
+            // excluded host. So a replica that is promoted here no longer counts as stale.
             if request.kind == ActionKind::Promote
                 && let Some(database) = self.databases.0.get_mut(&service_id)
             {
@@ -213,41 +226,41 @@ impl Sim {
             return;
         }
         let last_write = self.database(&service_id).last_write;
-        let DatabaseReplica { replicated_write, is_stale, is_protected, .. } =
+        let DatabaseReplica { last_replicated_write, is_stale, has_protected_writes, .. } =
             self.database(&service_id).replica(host).clone();
         let rejoins = request.files.as_ref().is_some_and(|files| files.rejoin.is_some());
         if request.kind == ActionKind::Promote && is_stale {
             let message = format!(
-                "{} is promoted on n{} with {replicated_write} of {last_write} writes",
+                "{} is promoted on n{} with {last_replicated_write} of {last_write} writes",
                 request.instance,
                 host + 1
             );
             self.report_violation(Invariant::Data, message);
         }
-        if rejoins && is_protected {
+        if rejoins && has_protected_writes {
             let message = format!("{} rejoins on n{}, and nobody has given up its writes", request.instance, host + 1);
             self.report_violation(Invariant::Data, message);
         }
     }
 
-    /// Follows an operator's decision that the log has accepted.
-    pub fn apply_data_decision(&mut self, command: &Command) {
+    /// Updates the simulated replicas after the log has accepted an operator's `AcceptLoss` or `AllowRejoin` command.
+    pub fn apply_data_loss_decision(&mut self, command: &Command) {
         let (Command::AcceptLoss { resource, node, .. } | Command::AllowRejoin { resource, node, .. }) = command else {
             return;
         };
         let Some(service_id) = self.target_service_id(resource) else { return };
         let host = self.host_index(node);
         let database = self.database(&service_id);
-        database.replica(host).is_protected = false;
+        database.replica(host).has_protected_writes = false;
         if matches!(command, Command::AcceptLoss { .. }) {
             if let Some(last_writer) = database.last_writer.filter(|last_writer| *last_writer != host) {
-                database.replica(last_writer).is_protected = true;
+                database.replica(last_writer).has_protected_writes = true;
             }
             database.replica(host).is_stale = false;
         }
     }
 
-    /// An operator accepts the loss for each resource that no online node could be promoted for.
+    /// Simulates an operator who accepts the loss of writes for each resource whose online replicas are all outdated.
     pub fn accept_losses(&mut self) {
         let state = self.newest_state().clone();
         let Some(spec) = state.spec() else { return };
@@ -255,10 +268,11 @@ impl Sim {
             return;
         }
         for resource in state.primaries.keys().filter(|resource| spec.files.has_promote_if(resource)) {
-            let eligible = spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
-            let online: Vec<_> = eligible.filter(|node| state.is_online(node)).collect();
-            if let Some(node) = online.first()
-                && online.iter().all(|candidate| state.behind_reason(spec, resource, candidate).is_some())
+            let eligible_node_ids =
+                spec.files.of_resource(resource).into_iter().flat_map(|set| set.eligible_nodes.keys());
+            let online_nodes: Vec<_> = eligible_node_ids.filter(|node| state.is_online(node)).collect();
+            if let Some(node) = online_nodes.first()
+                && online_nodes.iter().all(|candidate| state.behind_reason(spec, resource, candidate).is_some())
             {
                 let resource = resource.clone();
                 let node = (*node).clone();
@@ -268,7 +282,7 @@ impl Sim {
         }
     }
 
-    /// An operator gives up the writes of all replicas that have diverged.
+    /// Simulates an operator who allows all diverged replicas to discard their extra writes and rejoin.
     pub fn allow_rejoins(&mut self) {
         let mut commands = Vec::new();
         for (resource, primary) in &self.newest_state().primaries {

@@ -1,5 +1,5 @@
-//! The watchdogs of the simulated machines, and the rounds in which a leader acknowledges heartbeats (`network`). These
-//! acknowledgements allow a node to keep its watchdog from firing.
+//! Simulates the watchdogs of the machines, and the leader's confirmations of its leadership. After a confirmation, the
+//! leader acknowledges heartbeats, which allows their senders to keep petting their watchdogs.
 //!
 //! A watchdog is hardware, so it fires even while its machine is suspended. It fires when nobody has petted it for its
 //! timeout, or for up to twice that time, because some watchdogs count in two stages. The process that holds the device
@@ -15,9 +15,9 @@ use std::time::Duration;
 #[derive(Debug, Clone)]
 pub struct SimWatchdog {
     timeout: Duration,
-    /// The time until which it is petted, ms of the simulated world.
+    /// The simulated time in ms until which the daemon pets the watchdog.
     petted_until: u64,
-    /// The number of the last order to pet it. An earlier order does not make it fire.
+    /// The id of the latest request to pet the watchdog. A `WatchdogFires` event with an older id is ignored.
     pet_serial: u64,
 }
 
@@ -37,10 +37,11 @@ impl Sim {
         let pet_serial = self.last_serial;
         let boot = self.hosts[host].boot_count;
         let now = self.now;
-        let until = self.hosts[host].true_time(until);
+        let until = self.hosts[host].to_simulated_time(until);
         let Some(watchdog) = &mut self.hosts[host].watchdog else { return };
         if watchdog.petted_until.max(until) <= now {
-            // Both the old and the new time are over, so nobody pets the watchdog now, and it fires as planned.
+            // Petting has already stopped, and the new deadline has passed too. So the watchdog fires as already
+            // scheduled.
             return;
         }
         let until = until.max(now);
@@ -64,7 +65,8 @@ impl Sim {
         }
     }
 
-    /// On a leader with a majority: the confirmation that it leads, with the newest heartbeats that it has heard.
+    /// The event that confirms a host's leadership, with the newest heartbeats that the host has received. `None`
+    /// unless the host leads and reaches a majority.
     pub fn leadership_confirmation(&self, host: usize) -> Option<Event> {
         if self.log.leader != Some(host) || !self.has_majority(host) {
             return None;
@@ -74,7 +76,7 @@ impl Sim {
         Some(Event::LeadershipConfirmed {
             term: self.log.term,
             started_at,
-            heartbeats: daemon.table.contacts().newest_beats(),
+            heartbeats: daemon.heartbeat_table.contacts().newest_beats(),
         })
     }
 }
