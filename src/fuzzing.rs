@@ -39,7 +39,7 @@ pub fn manifests(bytes: &[u8]) {
         |(index, part): (usize, &[u8])| SourceFile { path: format!("{index}.yaml"), bytes: part.to_vec() };
     let files: Vec<SourceFile> = files.into_iter().enumerate().map(source_file).collect();
     let catalogue = AgentCatalogue::default();
-    let _ = manifest::agents_named(&files);
+    let _ = manifest::referenced_agents(&files);
     for purpose in [Purpose::Run, Purpose::Plan] {
         let loaded = manifest::load_for(purpose, &files, &catalogue);
         assert!(loaded.spec.is_some() || !loaded.diagnostics.is_empty(), "nothing came of it, and nobody is told why");

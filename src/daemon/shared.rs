@@ -39,7 +39,7 @@ pub(super) struct DaemonParts {
     pub repo: Repo,
     pub outputs: AgentOutputs,
     pub core_status: watch::Receiver<CoreStatus>,
-    pub events: mpsc::UnboundedSender<reconcile::Event>,
+    pub events: mpsc::UnboundedSender<reconcile::NodeEvent>,
     pub shutdown: CancellationToken,
 }
 

@@ -19,7 +19,7 @@ pub struct FileSetAnalysis {
     /// The resources whose placement the templates read.
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// The paths of podman Quadlet files with an `[Install]` section, which systemd would start at boot.
-    pub started_at_boot: BTreeSet<String>,
+    pub quadlets_started_at_boot: BTreeSet<String>,
     /// For each part of the file set, the names of its templates and of the templates that they include.
     pub templates: Vec<BTreeSet<String>>,
 }
@@ -30,7 +30,7 @@ impl FileSetAnalysis {
         for (path, file) in files {
             let is_quadlet = path.starts_with("/etc/containers/systemd/");
             if is_quadlet && file.text.lines().any(|line| line.trim() == "[Install]") {
-                self.started_at_boot.insert(path.clone());
+                self.quadlets_started_at_boot.insert(path.clone());
             }
             if file.has_secret && file.mode & 0o004 != 0 {
                 self.world_readable_secrets.insert(path);

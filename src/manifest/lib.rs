@@ -12,7 +12,7 @@
 //! result. No input causes a panic, and every size is limited.
 //!
 //! Deliberately absent: reading directories, and running agents to get their metadata. The caller does both;
-//! [`agents_named`] returns the agents that it needs.
+//! [`referenced_agents`] returns the agents that it needs.
 
 mod address;
 pub mod agent_snapshot;
@@ -44,12 +44,12 @@ pub use canonical::{FormatFileError, format_file};
 pub use check::signatures::SignersFile;
 pub use findings::{codes, examples};
 pub use listing::listing;
-pub use overlay::{cluster_dirs, with_bases};
+pub use overlay::{add_base_files, cluster_dirs};
 pub use rendered::{
     FieldOrigin, FieldSource, RenderedDocument, RenderedField, RenderedLine, RenderedManifests, render_manifests,
 };
 pub use schema::json_schema::{API_VERSION, json_schemas};
-pub use templates::with_templates;
+pub use templates::add_template_files;
 
 use findings::FindingReport;
 use hafen_model::git::files::SkippedFile;
@@ -216,7 +216,7 @@ fn collect_survive_waivers(
 }
 
 /// The agents that the files use (`ocf:PROVIDER:TYPE`, `fence_…`). The caller needs their metadata.
-pub fn agents_named(files: &[SourceFile]) -> BTreeSet<String> {
+pub fn referenced_agents(files: &[SourceFile]) -> BTreeSet<String> {
     let files = sorted_by_path(files);
     let mut report = FindingReport::new(Purpose::Run, &files);
     let documents = parse_files(&files, &mut report);

@@ -10,7 +10,7 @@ use std::collections::BTreeSet;
 
 /// Adds to `files` the templates that the manifests name, and the templates that those include. `read_file` returns
 /// `None` if a path is not a regular file of the repository. It may stop reading one byte past `MAX_TEMPLATE_BYTES`.
-pub fn with_templates<E>(
+pub fn add_template_files<E>(
     mut files: Vec<SourceFile>,
     mut read_file: impl FnMut(&str) -> Result<Option<Vec<u8>>, E>,
 ) -> Result<Vec<SourceFile>, E> {

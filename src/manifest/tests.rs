@@ -75,7 +75,7 @@ fn cases_produce_their_expected_findings() {
             match name {
                 "catalogue" => catalogue = small_catalogue(),
                 "catalogue of the snapshot" => {
-                    catalogue = agent_snapshot::complete(AgentCatalogue::default(), &agents_named(&files));
+                    catalogue = agent_snapshot::complete(AgentCatalogue::default(), &referenced_agents(&files));
                 }
                 _ => files.push(file(name, text)),
             }
@@ -240,7 +240,7 @@ fn origins_give_the_location_of_every_document() {
 
 #[test]
 fn agents_named_are_those_of_resources_and_devices() {
-    let agents = agents_named(&example_files("drbd"));
+    let agents = referenced_agents(&example_files("drbd"));
     let expected = [
         "fence_apc_snmp",
         "ocf:heartbeat:Filesystem",
@@ -251,7 +251,7 @@ fn agents_named_are_those_of_resources_and_devices() {
     assert_eq!(agents.iter().map(String::as_str).collect::<Vec<_>>(), expected);
     let other_agents =
         "spec: { agent: fence_../../bin/sh }\n---\nspec: { agent: systemd:nginx }\n---\nspec: { agent: redfish }\n";
-    assert!(agents_named(&[file("a.yaml", other_agents)]).is_empty());
+    assert!(referenced_agents(&[file("a.yaml", other_agents)]).is_empty());
 }
 
 fn resolved_resource(cluster: &str, group: &str, clone: &str, resource: &str) -> Resource {
@@ -498,7 +498,7 @@ fn examples_suit_the_agents_of_this_machine() {
     for name in ["quickstart", "mariadb", "drbd"] {
         let files = example_files(name);
         let mut catalogue = AgentCatalogue::default();
-        for agent in agents_named(&files) {
+        for agent in referenced_agents(&files) {
             if let Some(metadata) = installed_metadata(&agent) {
                 assert!(!metadata.parameters.is_empty(), "{agent}");
                 catalogue.installed.insert(agent.clone());

@@ -47,10 +47,10 @@ pub use order::graph::{Graph, PendingAnnouncement, Step, StepKind};
 pub use order::{order, order_without_notices};
 pub use pacemaker::sequence::SequencedEntry;
 pub use pacemaker::transition::{NodeRoles, TransitionAction, TransitionOp, TransitionOutcome, transition};
-pub use place::assign::{Assignment, assign};
+pub use place::assign::{ProposedAssignment, assign};
 pub use place::fencing::FenceDecision;
 pub use place::promotion::promotion_attribute_name;
-pub use place::runnable::mark_not_runnable;
+pub use place::runnable::mark_unsupported_resources;
 pub use target_checks::{TargetProposal, TargetRefusal, WaivedChecks, check_target};
 
 use hafen_model::Reason;
@@ -59,7 +59,7 @@ use serde::{Deserialize, Serialize};
 /// What the planner intends for an instance. `hafen plan`, `hafen status`, `hafen why`, the API and the console all
 /// show this verdict.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Verdict {
+pub enum InstanceVerdict {
     /// The instance is as it should be.
     Keep,
     /// An action is under way, or can start now.

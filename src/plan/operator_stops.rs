@@ -3,7 +3,7 @@
 //! Input: spec, state and the planner's verdicts. Output: [`OperatorStops`]. A stop by an operator does not count as a
 //! failure of the cluster or of a commit.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use hafen_model::{InstanceId, ResourceId, Spec};
 use hafen_state::{ClaimKey, Override, OverrideKind, OverrideScope, State, UnsettledFiles};
 use std::collections::BTreeMap;
@@ -74,7 +74,7 @@ fn is_outdated_in_maintenance(state: &State, key: &ClaimKey) -> bool {
 pub fn operator_stops<'a, 'v>(
     spec: &'a Spec,
     state: &'a State,
-    verdicts: impl IntoIterator<Item = (&'v InstanceId, &'v Verdict)>,
+    verdicts: impl IntoIterator<Item = (&'v InstanceId, &'v InstanceVerdict)>,
 ) -> OperatorStops<'a> {
     let mut stops = BTreeMap::new();
     for stop_override in state.overrides.values().filter(|override_entry| override_entry.kind == OverrideKind::Stop) {
@@ -106,21 +106,21 @@ pub fn operator_stops<'a, 'v>(
 impl OperatorStops<'_> {
     /// The operator's stop that keeps `instance` from running, directly or through a resource that it needs. None: no
     /// operator's stop is the cause.
-    pub fn stop_of(&self, instance: &InstanceId, verdict: &Verdict) -> Option<OperatorStop<'_>> {
+    pub fn stop_of(&self, instance: &InstanceId, verdict: &InstanceVerdict) -> Option<OperatorStop<'_>> {
         match verdict {
-            Verdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_direct).copied(),
-            Verdict::Wait(_) | Verdict::Blocked(_) => {
+            InstanceVerdict::Keep => self.0.get(&instance.resource).filter(|stop| stop.is_direct).copied(),
+            InstanceVerdict::Wait(_) | InstanceVerdict::Blocked(_) => {
                 let required_stop = self.0.get(&awaited_resource(verdict)?)?;
                 Some(OperatorStop { is_direct: false, ..*required_stop })
             }
-            Verdict::Act => None,
+            InstanceVerdict::Act => None,
         }
     }
 }
 
 /// The resource that an instance with this verdict is waiting for, if any.
-fn awaited_resource(verdict: &Verdict) -> Option<ResourceId> {
-    let (Verdict::Wait(reason) | Verdict::Blocked(reason)) = verdict else { return None };
+fn awaited_resource(verdict: &InstanceVerdict) -> Option<ResourceId> {
+    let (InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) = verdict else { return None };
     Some(reason.prerequisite()?.resource)
 }
 

@@ -53,9 +53,9 @@ pub enum TargetRefusal {
     #[error(
         "`files` and guests need this version of hafen on every node: an older one would start services without them"
     )]
-    OlderNodes,
+    FilesNeedNewerNodes,
     #[error(transparent)]
-    Unfollowable(Refusal),
+    RefusedByState(Refusal),
     #[error("it stops {} resources ({})", .0.len(), abbreviated_list(.0))]
     StopsTooMany(Vec<ResourceId>),
     #[error("it stops {}, which ran before hafen managed it", abbreviated_list(.0))]
@@ -67,7 +67,7 @@ pub enum TargetRefusal {
     #[error("it lets {0} run only on nodes that are not known to have all writes, so that nothing is promoted")]
     LeavesNoPrimary(ResourceId),
     #[error("it removes the `promoteIf` of {resource} while {node} waits; `hafen rejoin {resource} --on {node}` first")]
-    ForgetsDiverged { resource: ResourceId, node: NodeId },
+    ForgetsDivergedReplica { resource: ResourceId, node: NodeId },
     #[error("no node would have a vote: at least one Node needs `role: Voter`")]
     NoVoter,
     #[error("only {reachable} of the {voters} voters it names are reachable: no quorum")]
@@ -87,10 +87,10 @@ impl TargetRefusal {
             | Self::LeavesNoPrimary(_)
             | Self::RemovesUnmanaged(_) => true,
             Self::Suspended(_)
-            | Self::OlderNodes
+            | Self::FilesNeedNewerNodes
             | Self::RenamesAmongOlderNodes(_)
-            | Self::ForgetsDiverged { .. }
-            | Self::Unfollowable(_)
+            | Self::ForgetsDivergedReplica { .. }
+            | Self::RefusedByState(_)
             | Self::NoVoter
             | Self::NoQuorum { .. }
             | Self::NoMember => false,
@@ -105,14 +105,14 @@ pub fn check_target(proposal: TargetProposal<'_>, state: &State) -> Result<(), T
         return Err(TargetRefusal::Suspended(reason));
     }
     if !waived.held_revision
-        && let Some(hold) = state.rollout.matching_hold(spec)
+        && let Some(hold) = state.rollout.matching_held_revision(spec)
     {
         return Err(TargetRefusal::Held { revision: hold.revision.clone(), why: hold.reason.clone() });
     }
     if !spec.files.is_empty() && state.feature_level < SECTIONS_LEVEL {
-        return Err(TargetRefusal::OlderNodes);
+        return Err(TargetRefusal::FilesNeedNewerNodes);
     }
-    state.check_followable(spec).map_err(TargetRefusal::Unfollowable)?;
+    state.check_acceptable_as_target(spec).map_err(TargetRefusal::RefusedByState)?;
     if let Some(current_spec) = state.spec() {
         check_replicas(current_spec, spec, state, waived)?;
         if !waived.outside_window {
@@ -169,7 +169,7 @@ fn check_replicas(
             else {
                 continue;
             };
-            return Err(TargetRefusal::ForgetsDiverged { resource: resource.clone(), node: node.clone() });
+            return Err(TargetRefusal::ForgetsDivergedReplica { resource: resource.clone(), node: node.clone() });
         };
         if !waived.removals
             && state.serving_primary(resource).is_some()

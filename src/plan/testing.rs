@@ -1,13 +1,13 @@
 //! Runs the planner on the small clusters of `state::testing`, and returns its results as short texts.
 
 use super::explain::dry_run::DryRun;
-use super::{Assignment, Graph, Step, StepKind, assign, order};
+use super::{Graph, ProposedAssignment, Step, StepKind, assign, order};
 use hafen_model::Role;
 pub use hafen_state::testing::{TestCluster, claim_key, incarnation, instance_id};
 
 /// The planner's methods of a [`TestCluster`].
 pub trait Planning {
-    fn assign(&self) -> Assignment;
+    fn assign(&self) -> ProposedAssignment;
 
     /// Commits the assignment that the leader would propose.
     fn commit(&mut self) -> &mut Self;
@@ -26,7 +26,7 @@ pub trait Planning {
 }
 
 impl Planning for TestCluster {
-    fn assign(&self) -> Assignment {
+    fn assign(&self) -> ProposedAssignment {
         assign(&self.spec, &self.state)
     }
 

@@ -211,7 +211,7 @@ impl Isolation {
             return false;
         }
         // If the service may have been moved by hand, all nodes must probe it first.
-        if cx.state.feature_level >= SECTIONS_LEVEL && cx.state.may_be_elsewhere(claim) {
+        if cx.state.feature_level >= SECTIONS_LEVEL && cx.state.may_be_on_other_node(claim) {
             return false;
         }
         // Do not restart an instance that another local instance depends on. The dependent one would have to be stopped

@@ -1,6 +1,6 @@
 //! The core of one node: it decides what the node does next.
 //!
-//! Input: the time, and an [`Event`]. Output: [`Effect`]s. [`Node::step`] does no IO, has no clock and draws no random
+//! Input: the time, and an [`NodeEvent`]. Output: [`Effect`]s. [`Node::step`] does no IO, has no clock and draws no random
 //! numbers. The daemon performs the effects and returns their results as events. The simulator runs the same code.
 //!
 //! Invariants:
@@ -80,21 +80,21 @@ pub struct ReconcilerConfig {
     pub cores: usize,
 }
 
-/// Identifies a proposal of this node. [`Event::ProposalAnswered`] carries the same id.
+/// Identifies a proposal of this node. [`NodeEvent::ProposalAnswered`] carries the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ProposalId(pub u64);
 
-/// Identifies one run of an agent on this node. [`Event::OpFinished`] carries the same id.
+/// Identifies one run of an agent on this node. [`NodeEvent::OpFinished`] carries the same id.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct OpId(pub u64);
 
 /// Why the watchdog could not be armed or closed. The message is only displayed, never parsed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct WatchdogError(pub String);
+pub struct WatchdogFailure(pub String);
 
 /// An input of [`Node::step`]: something that the daemon has observed, or the result of an [`Effect`].
 #[derive(Debug, Clone)]
-pub enum Event {
+pub enum NodeEvent {
     /// This node has applied further log entries. This is the resulting state.
     Committed(Arc<State>),
     /// Like `Committed`, but with the planned steps for that state already computed. This saves work if one process
@@ -124,7 +124,7 @@ pub enum Event {
     /// `started_at`. `heartbeats` has the newest heartbeat that had arrived from each node by then.
     LeadershipConfirmed { term: u64, started_at: Duration, heartbeats: BTreeMap<NodeId, (Incarnation, u64)> },
     /// The result of [`Effect::ArmWatchdog`], or the error of [`Effect::DisarmWatchdog`].
-    WatchdogArmed(Result<WatchdogInfo, WatchdogError>),
+    WatchdogArmed(Result<WatchdogInfo, WatchdogFailure>),
     /// The leader, the Raft term or the list of voters has changed.
     Leadership(Leadership),
     /// The result of [`Effect::SendCommitStatus`]. `retry_after`: the forge asks for a pause of this length.
@@ -179,7 +179,7 @@ pub enum Effect {
         command: CommandLine,
         timeout: Duration,
     },
-    /// Watch the processes of this running instance, and send [`Event::ProcessDied`] when one ends.
+    /// Watch the processes of this running instance, and send [`NodeEvent::ProcessDied`] when one ends.
     WatchProcesses {
         instance: InstanceId,
         agent: AgentRef,

@@ -26,7 +26,7 @@ use crate::proposals::ProposalTag;
 use crate::retired::Retirement;
 use crate::sync_checks::SyncChecks;
 use crate::{
-    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Event, Lag, OpId, ProposalId, ReconcilerConfig,
+    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Lag, NodeEvent, OpId, ProposalId, ReconcilerConfig,
     UncommittedPhase,
 };
 use hafen_heartbeat::contacts::LocalLogProgress;
@@ -97,12 +97,17 @@ impl Node {
 
     /// Handles an event and returns what the daemon must do. `now` is monotonic time. `wall_ms` is the wall clock, used
     /// for messages and to advance the cluster's agreed time.
-    pub fn step(&mut self, now: Duration, wall_ms: u64, event: Event) -> Vec<Effect> {
+    pub fn step(&mut self, now: Duration, wall_ms: u64, event: NodeEvent) -> Vec<Effect> {
         self.step_all(now, wall_ms, [event])
     }
 
     /// As [`Node::step`], for several events that arrived together. The decisions are made once, after the last event.
-    pub fn step_all(&mut self, now: Duration, wall_ms: u64, events: impl IntoIterator<Item = Event>) -> Vec<Effect> {
+    pub fn step_all(
+        &mut self,
+        now: Duration,
+        wall_ms: u64,
+        events: impl IntoIterator<Item = NodeEvent>,
+    ) -> Vec<Effect> {
         self.cx.advance_time(now, wall_ms);
         self.out.proposals.advance_time(self.cx.now);
         self.ops.expire_delays(self.cx.now);
@@ -116,7 +121,7 @@ impl Node {
         self.out.take_effects()
     }
 
-    /// When this node needs the next [`Event::Tick`], if nothing else happens.
+    /// When this node needs the next [`NodeEvent::Tick`], if nothing else happens.
     pub fn next_wake(&self) -> Option<Duration> {
         let cx = &self.cx;
         let mut due_times =
@@ -230,57 +235,59 @@ impl Node {
         self.ops.run_ready_steps(&self.cx, &guards, &mut self.out);
     }
 
-    fn handle_event(&mut self, event: Event) {
+    fn handle_event(&mut self, event: NodeEvent) {
         let now = self.cx.now;
         match event {
-            Event::Committed(state) => {
+            NodeEvent::Committed(state) => {
                 let graph = match state.spec() {
                     Some(spec) if state.index >= self.cx.state.index => plan::order(spec, &state),
                     Some(_) | None => Graph::default(),
                 };
                 self.on_committed(state, Arc::new(graph));
             }
-            Event::CommittedWith { state, graph } => self.on_committed(state, graph),
-            Event::ProposalAnswered { id, result } => self.on_proposal_answered(id, result),
-            Event::OpFinished { op, outcome } => self.on_op_finished(op, outcome),
-            Event::FenceFinished { attempt, outcome } => self.fence_executor.on_fence_finished(attempt, outcome),
-            Event::SwitchedOn { attempt, error } => self.fence_executor.on_switched_on(attempt, error),
-            Event::DeviceChecked { device, reading } => {
+            NodeEvent::CommittedWith { state, graph } => self.on_committed(state, graph),
+            NodeEvent::ProposalAnswered { id, result } => self.on_proposal_answered(id, result),
+            NodeEvent::OpFinished { op, outcome } => self.on_op_finished(op, outcome),
+            NodeEvent::FenceFinished { attempt, outcome } => self.fence_executor.on_fence_finished(attempt, outcome),
+            NodeEvent::SwitchedOn { attempt, error } => self.fence_executor.on_switched_on(attempt, error),
+            NodeEvent::DeviceChecked { device, reading } => {
                 if let Some(node) = self.device_checks.early_check_target(&device) {
                     self.silent_nodes.on_check_finished(node, &device, &reading);
                 }
                 self.device_checks.on_check_finished(&self.cx, &device, reading);
             }
-            Event::CheckDevicesNow { node } => self.device_checks.request_checks(node.as_ref()),
-            Event::ProcessDied { instance } => self.ops.monitor_now(&instance, now),
-            Event::Contacts(contacts) => self.on_contacts(contacts),
-            Event::LogProgress(snapshot) => self.log_progress.update_snapshot(snapshot, now),
-            Event::LeaseRenewed { sent_at } => self.lease.renew(sent_at, now),
-            Event::LeadershipConfirmed { term, started_at, heartbeats } => {
+            NodeEvent::CheckDevicesNow { node } => self.device_checks.request_checks(node.as_ref()),
+            NodeEvent::ProcessDied { instance } => self.ops.monitor_now(&instance, now),
+            NodeEvent::Contacts(contacts) => self.on_contacts(contacts),
+            NodeEvent::LogProgress(snapshot) => self.log_progress.update_snapshot(snapshot, now),
+            NodeEvent::LeaseRenewed { sent_at } => self.lease.renew(sent_at, now),
+            NodeEvent::LeadershipConfirmed { term, started_at, heartbeats } => {
                 let leadership = &self.cx.leadership;
                 if leadership.is_self && leadership.term == term && !self.cx.is_boot_fenced() {
                     self.lease.renew(started_at, now);
                     self.leader.acknowledge_heartbeats(&self.cx, started_at, heartbeats, &mut self.out);
                 }
             }
-            Event::WatchdogArmed(result) => self.lease.on_watchdog_armed(result, now, &mut self.out),
-            Event::Leadership(leadership) => {
+            NodeEvent::WatchdogArmed(result) => self.lease.on_watchdog_armed(result, now, &mut self.out),
+            NodeEvent::Leadership(leadership) => {
                 self.log_progress.on_leadership(&leadership);
                 self.cx.set_leadership(leadership);
             }
-            Event::CommitStatusSent { number, status, delivery, retry_after } => {
+            NodeEvent::CommitStatusSent { number, status, delivery, retry_after } => {
                 self.leader.status_sender().on_send_finished(number, status, delivery, retry_after, now);
             }
-            Event::Retired(reason) => self.retirement.begin(reason),
-            Event::DiskReverted { node, boot, reason } => self.leader.on_disk_reverted(node, boot, reason),
-            Event::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
-            Event::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
-            Event::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
-            Event::GuestReconciled { guest, requeue_after } => self.guests.on_reconciled(&guest, requeue_after, now),
-            Event::Recovering { generation } => self.cx.recovery_generation = generation,
-            Event::Tick => {}
-            Event::Restart => self.lifecycle.request_restart(now),
-            Event::Stop => {
+            NodeEvent::Retired(reason) => self.retirement.begin(reason),
+            NodeEvent::DiskReverted { node, boot, reason } => self.leader.on_disk_reverted(node, boot, reason),
+            NodeEvent::FileSetsFound(file_set_ids) => self.file_sets.add_file_sets(&file_set_ids),
+            NodeEvent::FileJobFinished(result) => self.file_sets.on_job_finished(result, now),
+            NodeEvent::SyncChecked { resource, in_sync } => self.sync_checks.on_check_finished(&resource, in_sync, now),
+            NodeEvent::GuestReconciled { guest, requeue_after } => {
+                self.guests.on_reconciled(&guest, requeue_after, now)
+            }
+            NodeEvent::Recovering { generation } => self.cx.recovery_generation = generation,
+            NodeEvent::Tick => {}
+            NodeEvent::Restart => self.lifecycle.request_restart(now),
+            NodeEvent::Stop => {
                 self.cx.leaving_since.get_or_insert(now);
             }
         }

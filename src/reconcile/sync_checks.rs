@@ -75,7 +75,7 @@ impl SyncChecks {
                 continue;
             }
             if claim.role == Role::Promoted {
-                if state.unsettled_doubt(key).is_some() {
+                if state.oldest_sync_doubt(key).is_some() {
                     ops.start_extra_monitor(cx, key, claim, out);
                 }
                 report_stopped_replica(cx, resource, primary, out);

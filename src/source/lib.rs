@@ -41,8 +41,8 @@ pub use pack::MAX_PACK_BYTES;
 pub use pack_parts::{PART_BYTES, PackProgress};
 pub use read::{CommitInfo, ReadLimits};
 pub use repo::Repo;
-pub use signatures::{PushedRules, SignaturePolicy, SignatureStatus, Signer};
-pub use watch::{LocalWatch, watch_local};
+pub use signatures::{RevisionSignatureRules, SignaturePolicy, SignatureStatus, Signer};
+pub use watch::{LocalRepoWatcher, watch_local_repo};
 pub use working_tree::{RepoLocation, is_ignored};
 
 #[cfg(test)]

@@ -18,7 +18,7 @@ const DEBOUNCE_TIME: Duration = Duration::from_millis(20);
 const MAX_HINT_DELAY: Duration = Duration::from_millis(500);
 
 /// Watches a local git repository for changed refs, until this value is dropped.
-pub struct LocalWatch {
+pub struct LocalRepoWatcher {
     _watcher: notify::RecommendedWatcher,
 }
 
@@ -26,7 +26,10 @@ pub struct LocalWatch {
 /// local path or a `file://` url. Otherwise returns `None`.
 ///
 /// If the channel is full, the hint is dropped, because another one is already waiting in it.
-pub fn watch_local(url: &str, hints: tokio::sync::mpsc::Sender<()>) -> Result<Option<LocalWatch>, SourceError> {
+pub fn watch_local_repo(
+    url: &str,
+    hints: tokio::sync::mpsc::Sender<()>,
+) -> Result<Option<LocalRepoWatcher>, SourceError> {
     let Some(path) = local_path(url) else { return Ok(None) };
     let git_dir = find_git_dir(&path);
     let (change_sender, changes) = mpsc::channel();
@@ -48,7 +51,7 @@ pub fn watch_local(url: &str, hints: tokio::sync::mpsc::Sender<()>) -> Result<Op
         .name("git-watch".into())
         .spawn(move || debounce_changes(&changes, &hints))
         .map_err(|error| SourceError::io("starting a thread to watch", &git_dir, error))?;
-    Ok(Some(LocalWatch { _watcher: watcher }))
+    Ok(Some(LocalRepoWatcher { _watcher: watcher }))
 }
 
 /// Combines a burst of changes into one hint. Ends when the watch or the receiver of the hints is dropped.

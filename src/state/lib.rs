@@ -60,10 +60,11 @@ pub use command::{
 };
 pub use data::disks::{
     DiskCommand, DiskDecision, DiskRecord, DiskReplicaBehind, DiskReplicaRecord, DiskReplicaState, DiskReport,
-    UnusableReason,
+    DiskUnusableReason,
 };
 pub use data::file_reports::{
-    FileReport, FileReportRecord, FileReports, InvalidatedBy, NodeFileReport, UnsettledFiles, resource_placements_of,
+    FileReport, FileReportInvalidation, FileReportRecord, FileReports, NodeFileReport, UnsettledFiles,
+    resource_placements_of,
 };
 pub use data::guests::BusyDisk;
 pub use data::primaries::{BehindReason, PrimaryRecord, SyncCheckTiming};
@@ -76,8 +77,8 @@ pub use event::{Event, EventKind};
 pub use nodes::admission::{AdmittedNode, StoredToken, StoredTokenRole};
 pub use nodes::fencing::PAUSE_BETWEEN_CYCLES_MS;
 pub use nodes::types::{
-    CondemnedBoot, FenceAttempt, Leader, LevelTrust, LevelTrustKey, Membership, NodeDocument, NodeState, Suspicion,
-    SwitchOnState, UnusableDevice, WatchdogReport,
+    CondemnedBoot, FenceAttempt, FencingLevelTrust, FencingLevelTrustKey, Leader, Membership, NodeDocument, NodeState,
+    Suspicion, SwitchOnState, UnusableDevice, WatchdogReport,
 };
 pub use nodes::watchdog::LeaseEvidenceError;
 pub use overrides::{Override, OverrideKind, OverrideScope};
@@ -159,7 +160,7 @@ pub struct State {
     /// The id of the newest fencing attempt.
     pub last_attempt: AttemptId,
     /// Fencing levels that were proved to work, or for which an operator vouches.
-    pub trust: BTreeMap<LevelTrustKey, LevelTrust>,
+    pub trust: BTreeMap<FencingLevelTrustKey, FencingLevelTrust>,
     pub overrides: BTreeMap<OverrideId, Override>,
     /// The id of the newest override.
     pub last_override: OverrideId,

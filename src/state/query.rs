@@ -117,7 +117,7 @@ impl State {
     }
 
     /// Whether an instance has claims, and all of them are `Running` without a failure.
-    pub fn is_running_steadily(&self, instance: &InstanceId) -> bool {
+    pub fn is_instance_running_and_idle(&self, instance: &InstanceId) -> bool {
         let mut claims = self.claims_of(&instance.resource).filter(|(key, _)| &key.instance == instance).peekable();
         claims.peek().is_some() && claims.all(|(_, claim)| claim.is_running_and_idle())
     }
@@ -188,7 +188,7 @@ impl State {
 
     /// The digest of one fencing level, under which trust in it is stored. It covers the agents, targets and non-secret
     /// parameters of its devices.
-    pub fn level_digest(node: &NodeState, level: u32) -> Option<Digest> {
+    pub fn fencing_level_digest(node: &NodeState, level: u32) -> Option<Digest> {
         let document = node.document.as_ref()?;
         let mut devices = Vec::new();
         for name in document.node.fencing.get(level as usize)? {

@@ -6,7 +6,7 @@
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
 use hafen_model::{InstanceId, Kind, NodeId, Origin, Reason, ResourceId, Score, Spec};
-use hafen_plan::{self as plan, ObstacleCause, ObstacleFinder, ObstacleHint, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict, ObstacleCause, ObstacleFinder, ObstacleHint};
 use hafen_state::State;
 use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -63,7 +63,7 @@ fn collect_wait_reasons(spec: &Spec, state: &State) -> BTreeMap<ResourceId, Reas
     let graph = plan::order_without_notices(spec, state);
     let mut reasons = BTreeMap::new();
     for (id, verdict) in assignment.verdicts.iter().chain(graph.verdicts()) {
-        if let Verdict::Wait(reason) | Verdict::Blocked(reason) = verdict {
+        if let InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) = verdict {
             reasons.entry(id.resource.clone()).or_insert_with(|| reason.clone());
         }
     }

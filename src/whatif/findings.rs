@@ -32,7 +32,7 @@ pub fn check_promises(loaded: &mut Loaded, runner: JobRunner<'_>) {
 
 /// Returns a finding for each violation of `survive` or `maxOutage` in a spec. Waivers are ignored. A spec that sets
 /// neither field is checked at no cost.
-pub fn broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
+pub fn find_broken_promises(spec: &Spec, runner: JobRunner<'_>) -> Vec<Diagnostic> {
     let mut diagnostics = check_max_outages(spec);
     if spec.cluster.survive > 0 {
         diagnostics.extend(check_survival(spec, &BTreeMap::new(), &mut Vec::new(), runner));

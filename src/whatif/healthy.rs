@@ -30,7 +30,7 @@ pub fn healthy_state(spec: &Spec) -> State {
         };
         state.nodes.insert(name.clone(), node_state);
     }
-    hafen_plan::mark_not_runnable(spec, &mut state);
+    hafen_plan::mark_unsupported_resources(spec, &mut state);
     let mut state = run_to_completion(spec, state);
     let mut attributes = SimulatedAttributes::default();
     for _ in 0..MAX_ATTRIBUTE_ROUNDS {

@@ -30,14 +30,14 @@ mod unplaced;
 
 pub use agents::mark_replicas_in_sync;
 pub use connectivity::{Connectivity, FailedComponents, UnfenceableReason, connectivity_after};
-pub use findings::{broken_promises, check_promises};
+pub use findings::{check_promises, find_broken_promises};
 pub use healthy::healthy_state;
 pub use outage::{DurationSum, OutageBound, WorstCaseOutage, worst_case_outages};
 pub use scenario::{ScenarioResult, run_scenario};
 pub use simulation::{FaultSimulation, IgnoreReason, SimulationEvent, SimulationEventKind, SimulationResult};
 pub use survey::{
     ClusterComponent, ComponentKind, HarmfulLoss, JobRunner, MAX_LOSSES, SurveyOptions, SurvivalReport, TooManyLosses,
-    run_sequentially, single_losses, survey,
+    run_sequentially, single_component_losses, survey,
 };
 pub use unplaced::{PlacementBlocker, RunningResources, Shortfall, UnplacedResource};
 

@@ -10,7 +10,7 @@
 use crate::blockers::BlockerFinder;
 use crate::connectivity::Connectivity;
 use hafen_model::{InstanceId, NodeId, Origin, ResourceId, Role, Spec};
-use hafen_plan::{self as plan, Assignment, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict, ProposedAssignment};
 use hafen_state::{Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -86,15 +86,19 @@ impl RunningResources {
 
     /// The resources that will run after the assignment is carried out, on nodes that are online in this state. The
     /// instances in `stuck_instances` are left out.
-    pub fn from_assignment(assignment: &Assignment, state: &State, stuck_instances: &BTreeSet<InstanceId>) -> Self {
+    pub fn from_assignment(
+        assignment: &ProposedAssignment,
+        state: &State,
+        stuck_instances: &BTreeSet<InstanceId>,
+    ) -> Self {
         let mut running = Self::default();
         let placed = assignment.placements.iter().filter_map(|(id, assigned)| Some((id, assigned.as_ref()?)));
         for (id, assigned) in
             placed.filter(|(id, assigned)| state.is_online(&assigned.node) && !stuck_instances.contains(*id))
         {
             match assignment.verdicts.get(id) {
-                Some(Verdict::Blocked(_)) => {}
-                Some(Verdict::Keep | Verdict::Act | Verdict::Wait(_)) | None => {
+                Some(InstanceVerdict::Blocked(_)) => {}
+                Some(InstanceVerdict::Keep | InstanceVerdict::Act | InstanceVerdict::Wait(_)) | None => {
                     running.add(id, &assigned.node, assigned.role)
                 }
             }
@@ -148,7 +152,7 @@ impl RunningResources {
 pub(super) fn unplaced_resources(spec: &Spec, state: &State, connectivity: &Connectivity) -> Vec<UnplacedResource> {
     let assignment = plan::assign(spec, state);
     let running = RunningResources::from_state(state);
-    let blocked = assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, Verdict::Blocked(_)));
+    let blocked = assignment.verdicts.iter().filter(|(_, verdict)| matches!(verdict, InstanceVerdict::Blocked(_)));
     let unplaced_ids = blocked.map(|(id, _)| id).chain(plan::unplaced_instances(&assignment).into_keys());
     let names: BTreeSet<&ResourceId> =
         unplaced_ids.map(|id| &id.resource).filter(|resource| running.nodes_of(resource).is_empty()).collect();

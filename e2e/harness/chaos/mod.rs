@@ -28,7 +28,7 @@ use crate::cluster::{Cluster, VIP};
 use crate::lab::{Lab, Node};
 use faults::Faults;
 use observer::{Observer, Seen};
-use operator::{Answer, Operator};
+use operator::{Operator, WriteOutcome};
 use schedule::{Chance, schedule};
 
 /// After the end of the faults, everything must be healthy within this time. It covers a boot, a fencing attempt with
@@ -56,7 +56,7 @@ pub struct Report {
     pub violation: Option<String>,
     pub faults: BTreeMap<&'static str, usize>,
     pub seen: Seen,
-    pub answers: BTreeMap<(&'static str, Answer), usize>,
+    pub answers: BTreeMap<(&'static str, WriteOutcome), usize>,
     pub acknowledged: usize,
     /// The time from the end of the faults until everything was healthy.
     pub recovered_after: Option<Duration>,
@@ -266,12 +266,12 @@ impl Report {
         let faults: Vec<String> = self.faults.iter().map(|(kind, count)| format!("{count} x {kind}")).collect();
         text += &format!("  faults      {} ({})\n", self.faults.values().sum::<usize>(), faults.join(", "));
         let count = |wanted| -> usize { self.answers.iter().filter(|((_, a), _)| *a == wanted).map(|(_, c)| c).sum() };
-        let pushes = self.answers.get(&("push", Answer::Done)).copied().unwrap_or(0);
+        let pushes = self.answers.get(&("push", WriteOutcome::Done)).copied().unwrap_or(0);
         text += &format!(
             "  operators   {} acknowledged ({pushes} pushes), {} refused, {} without an answer\n",
             self.acknowledged,
-            count(Answer::Refused),
-            count(Answer::Unknown)
+            count(WriteOutcome::Refused),
+            count(WriteOutcome::Unknown)
         );
         let moved: usize = self.seen.failovers.values().sum();
         text += &format!("  services    {} starts, {moved} times on another node\n", self.seen.starts);

@@ -19,7 +19,7 @@ const PATIENCE: Duration = Duration::from_secs(12);
 
 /// The answer to a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Answer {
+pub enum WriteOutcome {
     Done,
     Refused,
     Unknown,
@@ -34,7 +34,7 @@ pub struct Operator {
     accepted: Vec<String>,
     /// The possible states of each override, such as `drain n1` or `maintenance one`.
     overrides: BTreeMap<String, Known>,
-    pub answers: BTreeMap<(&'static str, Answer), usize>,
+    pub answers: BTreeMap<(&'static str, WriteOutcome), usize>,
 }
 
 /// The reasons that an override may have at the end. An empty reason means that the override does not exist.
@@ -64,7 +64,7 @@ impl Operator {
 
     /// How many writes were acknowledged.
     pub fn acknowledged(&self) -> usize {
-        self.answers.iter().filter(|((_, answer), _)| *answer == Answer::Done).map(|(_, count)| count).sum()
+        self.answers.iter().filter(|((_, answer), _)| *answer == WriteOutcome::Done).map(|(_, count)| count).sum()
     }
 
     /// Does one random thing on some node that is on.
@@ -104,11 +104,11 @@ impl Operator {
             &format!("{script}\ngit rev-parse HEAD\ngit push -o allow-removals /var/lib/hafen/repo.git main 2>&1"),
         );
         let answer = match (pushed.status, pushed.stdout.as_str()) {
-            (Some(0), _) => Answer::Done,
-            (Some(_), text) if text.contains("[remote rejected]") && !text.contains("UNKNOWN") => Answer::Refused,
-            (Some(_) | None, _) => Answer::Unknown,
+            (Some(0), _) => WriteOutcome::Done,
+            (Some(_), text) if text.contains("[remote rejected]") && !text.contains("UNKNOWN") => WriteOutcome::Refused,
+            (Some(_) | None, _) => WriteOutcome::Unknown,
         };
-        if answer == Answer::Done
+        if answer == WriteOutcome::Done
             && let Some(revision) = pushed.stdout.lines().find(|line| line.len() == 40)
         {
             lab.note(&format!("accepted {revision}"));
@@ -136,20 +136,20 @@ impl Operator {
         self.remember(what, about, answer, String::new());
     }
 
-    fn remember(&mut self, what: &'static str, about: &str, answer: Answer, reason: String) {
+    fn remember(&mut self, what: &'static str, about: &str, answer: WriteOutcome, reason: String) {
         let known = self.overrides.entry(format!("{what} {about}")).or_default();
         match answer {
-            Answer::Done => {
+            WriteOutcome::Done => {
                 known.acknowledged = reason;
                 known.unknown.retain(|(asked, _)| asked.elapsed() < FORGOTTEN);
             }
-            Answer::Unknown => known.unknown.push((Instant::now(), reason)),
-            Answer::Refused => {}
+            WriteOutcome::Unknown => known.unknown.push((Instant::now(), reason)),
+            WriteOutcome::Refused => {}
         }
         self.count(what, answer);
     }
 
-    fn count(&mut self, what: &'static str, answer: Answer) {
+    fn count(&mut self, what: &'static str, answer: WriteOutcome) {
         *self.answers.entry((what, answer)).or_default() += 1;
     }
 
@@ -196,12 +196,12 @@ impl Operator {
     }
 }
 
-fn judge(output: &Output) -> Answer {
+fn judge(output: &Output) -> WriteOutcome {
     match output.status {
-        Some(0) => Answer::Done,
+        Some(0) => WriteOutcome::Done,
         // 105, 107 and 64 mean refused. With any other code, such as 69 (no daemon), the write may still have happened.
-        Some(105 | 107 | 64) => Answer::Refused,
-        Some(_) | None => Answer::Unknown,
+        Some(105 | 107 | 64) => WriteOutcome::Refused,
+        Some(_) | None => WriteOutcome::Unknown,
     }
 }
 

@@ -37,7 +37,7 @@ pub enum ProbeKind {
 
 /// The result of one connection.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Answer {
+pub struct ConnectionResult {
     pub sent: Instant,
     pub done: Instant,
     /// The name of the node that answered; `None` without an answer.
@@ -47,14 +47,14 @@ pub struct Answer {
 /// A running prober.
 pub struct Probe {
     stop: Arc<AtomicBool>,
-    thread: Option<JoinHandle<Vec<Answer>>>,
-    latest: Arc<std::sync::Mutex<Option<Answer>>>,
+    thread: Option<JoinHandle<Vec<ConnectionResult>>>,
+    latest: Arc<std::sync::Mutex<Option<ConnectionResult>>>,
 }
 
 /// The results of all connections, in the order in which they ended.
 #[derive(Debug)]
 pub struct ProbeReport {
-    pub answers: Vec<Answer>,
+    pub answers: Vec<ConnectionResult>,
     pub ended: Instant,
 }
 
@@ -115,7 +115,7 @@ impl ProbeReport {
 
     /// Like `served_after`, but only counts answers whose name fits `by`.
     pub fn answered_after(&self, moment: Instant, by: impl Fn(&str) -> bool) -> Option<Duration> {
-        let fits = |answer: &&Answer| answer.sent >= moment && answer.who.as_deref().is_some_and(&by);
+        let fits = |answer: &&ConnectionResult| answer.sent >= moment && answer.who.as_deref().is_some_and(&by);
         self.good().filter(fits).map(|answer| answer.done - moment).min()
     }
 
@@ -136,7 +136,7 @@ impl ProbeReport {
         self.answers.len() - self.answered()
     }
 
-    fn good(&self) -> impl Iterator<Item = &Answer> {
+    fn good(&self) -> impl Iterator<Item = &ConnectionResult> {
         self.answers.iter().filter(|answer| answer.who.is_some())
     }
 }
@@ -166,10 +166,10 @@ struct Open {
 
 fn ask_until(
     stop: &AtomicBool,
-    latest: &std::sync::Mutex<Option<Answer>>,
+    latest: &std::sync::Mutex<Option<ConnectionResult>>,
     address: SocketAddr,
     kind: ProbeKind,
-) -> Vec<Answer> {
+) -> Vec<ConnectionResult> {
     let mut answers = Vec::new();
     let mut open: Vec<Open> = Vec::new();
     let mut next = Instant::now();
@@ -179,7 +179,7 @@ fn ask_until(
             next += INTERVAL;
             match connect(address) {
                 Ok(socket) => open.push(Open { socket, sent: now, connected: false }),
-                Err(_) => answers.push(Answer { sent: now, done: now, who: None }),
+                Err(_) => answers.push(ConnectionResult { sent: now, done: now, who: None }),
             }
         }
         wait_for_any(&open, next.saturating_duration_since(Instant::now()));
@@ -193,7 +193,7 @@ fn ask_until(
                 Step::Waiting | Step::Failed => None,
                 Step::Answered(who) => Some(who),
             };
-            let answer = Answer { sent: one.sent, done: Instant::now(), who };
+            let answer = ConnectionResult { sent: one.sent, done: Instant::now(), who };
             if answer.who.is_some() {
                 *latest.lock().expect("no holder panics") = Some(answer.clone());
             }

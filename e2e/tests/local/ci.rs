@@ -74,7 +74,7 @@ impl Repository {
         let read =
             |name: &str| SourceFile { path: name.into(), bytes: std::fs::read(self.path("work").join(name)).unwrap() };
         let files = [read("base.yaml"), read("shop.yaml")];
-        let named = hafen::manifest::agents_named(&files);
+        let named = hafen::manifest::referenced_agents(&files);
         let spec =
             load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &named)).spec.expect("it is valid");
         let (digest, _) = spec_to_chunks(&spec);

@@ -56,12 +56,12 @@ impl AgentRunner {
     }
 
     /// Answers another node's request about a guest, such as the request to prepare for an incoming migration.
-    pub async fn answer_guest_question(&self, guest: &ResourceId, question: GuestPeerRequest) -> GuestPeerResponse {
+    pub async fn answer_guest_peer_request(&self, guest: &ResourceId, question: GuestPeerRequest) -> GuestPeerResponse {
         self.inner.run_guest_work(guest, None, move |work| work.answer(&question)).await.map_err(GuestError::from)?
     }
 
     /// Takes down this node's DRBD resources for the disks of a guest.
-    pub async fn leave_drbd_pairs(&self, guest: &ResourceId) -> GuestResult {
+    pub async fn take_down_drbd_disks(&self, guest: &ResourceId) -> GuestResult {
         let take_down_future = self.inner.run_guest_work(guest, None, |work| work.take_down_pairs());
         match tokio::time::timeout(DRBD_DOWN_TIMEOUT, take_down_future).await {
             Ok(result) => result?,

@@ -8,9 +8,9 @@ pub use super::why::resource::why_view;
 
 use super::problems::text::cleanup_step;
 use super::status::blockers::{self, Remedy};
-use crate::types::{HeldUp, Verdict as VerdictKind, VerdictView};
+use crate::types::{HeldUp, Verdict, VerdictView};
 use hafen_model::{InstanceId, Kind, Reason, Spec, TargetRole};
-use hafen_plan::{self as plan, Graph, OperatorStop, OperatorStops, Verdict};
+use hafen_plan::{self as plan, Graph, InstanceVerdict, OperatorStop, OperatorStops};
 use hafen_state::State;
 use std::collections::BTreeMap;
 
@@ -39,13 +39,13 @@ pub fn verdict_views(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Inst
 
 /// Merges the verdicts of the placement with those of the action graph. The graph's verdict wins if it is `Blocked`, or
 /// if the placement has no reason to wait.
-fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, Verdict> {
+fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<InstanceId, InstanceVerdict> {
     let mut verdicts = plan::assign(spec, state).verdicts;
     for (instance, verdict) in graph.verdicts() {
         // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
         // knows more.
-        let is_unspecific = matches!(verdicts.get(instance), None | Some(Verdict::Keep | Verdict::Act));
-        if is_unspecific || matches!(verdict, Verdict::Blocked(_)) {
+        let is_unspecific = matches!(verdicts.get(instance), None | Some(InstanceVerdict::Keep | InstanceVerdict::Act));
+        if is_unspecific || matches!(verdict, InstanceVerdict::Blocked(_)) {
             verdicts.insert(instance.clone(), verdict.clone());
         }
     }
@@ -53,14 +53,18 @@ fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Instan
 }
 
 /// Adds a verdict for each clone that is stopped on purpose. It has no instances, so the planner gives it none.
-fn add_stopped_clones(spec: &Spec, operator_stops: &OperatorStops<'_>, verdicts: &mut BTreeMap<InstanceId, Verdict>) {
+fn add_stopped_clones(
+    spec: &Spec,
+    operator_stops: &OperatorStops<'_>,
+    verdicts: &mut BTreeMap<InstanceId, InstanceVerdict>,
+) {
     for name in spec.clones_by_resource().into_keys() {
         let id = InstanceId::plain(name.clone());
         let has_instances = verdicts.range(&id..).next().is_some_and(|(instance, _)| instance.resource == *name);
         let is_stopped_by_manifest =
             spec.resources.get(name).is_some_and(|resource| resource.target_role == TargetRole::Stopped);
-        if !has_instances && (is_stopped_by_manifest || operator_stops.stop_of(&id, &Verdict::Keep).is_some()) {
-            verdicts.insert(id, Verdict::Keep);
+        if !has_instances && (is_stopped_by_manifest || operator_stops.stop_of(&id, &InstanceVerdict::Keep).is_some()) {
+            verdicts.insert(id, InstanceVerdict::Keep);
         }
     }
 }
@@ -85,36 +89,36 @@ fn operator_stop_view(stop: &OperatorStop<'_>) -> VerdictView {
     }
     let start_command = format!("`hafen start {}`", stop.stopped_name);
     reason += &format!("; {start_command} starts it");
-    VerdictView { next: Some(start_command), ..VerdictView::new(VerdictKind::Keep, reason) }
+    VerdictView { next: Some(start_command), ..VerdictView::new(Verdict::Keep, reason) }
 }
 
 /// Like [`verdict_view`], but hides two harmless cases. An instance that waits for a dependency in progress is shown as
 /// in progress. An unmanaged instance that runs is shown as settled.
 fn softened_verdict_view(
     state: &State,
-    verdicts: &BTreeMap<InstanceId, Verdict>,
+    verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
     instance: &InstanceId,
 ) -> VerdictView {
     match &verdicts[instance] {
-        Verdict::Wait(reason @ Reason::After { instance: dependency, .. })
-            if verdicts.get(dependency) == Some(&Verdict::Act) =>
+        InstanceVerdict::Wait(reason @ Reason::After { instance: dependency, .. })
+            if verdicts.get(dependency) == Some(&InstanceVerdict::Act) =>
         {
-            VerdictView::new(VerdictKind::Act, reason.to_string())
+            VerdictView::new(Verdict::Act, reason.to_string())
         }
-        Verdict::Blocked(reason @ Reason::Unmanaged) if state.is_running_steadily(instance) => {
-            VerdictView::new(VerdictKind::Keep, format!("left alone: {reason}"))
+        InstanceVerdict::Blocked(reason @ Reason::Unmanaged) if state.is_instance_running_and_idle(instance) => {
+            VerdictView::new(Verdict::Keep, format!("left alone: {reason}"))
         }
         verdict => verdict_view(instance, verdict),
     }
 }
 
 /// Converts the planner's verdict on an instance to its API view, with the reason as text and a suggested command.
-pub(crate) fn verdict_view(instance: &InstanceId, verdict: &Verdict) -> VerdictView {
+pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> VerdictView {
     let (kind, reason) = match verdict {
-        Verdict::Keep => return VerdictView::as_desired(),
-        Verdict::Act => return VerdictView::new(VerdictKind::Act, "on its way"),
-        Verdict::Wait(reason) => (VerdictKind::Wait, reason),
-        Verdict::Blocked(reason) => (VerdictKind::Blocked, reason),
+        InstanceVerdict::Keep => return VerdictView::as_desired(),
+        InstanceVerdict::Act => return VerdictView::new(Verdict::Act, "on its way"),
+        InstanceVerdict::Wait(reason) => (Verdict::Wait, reason),
+        InstanceVerdict::Blocked(reason) => (Verdict::Blocked, reason),
     };
     let next = match reason {
         Reason::FailedBlocked { .. } => Some(cleanup_step(&instance.resource)),

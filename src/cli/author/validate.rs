@@ -58,7 +58,7 @@ pub fn run_with_catalogue(args: &ValidateArgs, catalogue: impl FnOnce(&BTreeSet<
         }
     };
     let agent_names: BTreeSet<String> =
-        clusters.iter().flat_map(|(_, tree)| manifest::agents_named(&tree.files)).collect();
+        clusters.iter().flat_map(|(_, tree)| manifest::referenced_agents(&tree.files)).collect();
     let catalogue = match args.agents {
         AgentMetadataSource::Installed => catalogue(&agent_names),
         AgentMetadataSource::Snapshot => manifest::agent_snapshot::complete(AgentCatalogue::default(), &agent_names),

@@ -31,8 +31,9 @@ pub fn scan_tree(path: &Path) -> io::Result<SourceTree> {
     let repository = repository_root(root);
     let mut reader = ManifestDirReader::default();
     let files_below_path = reader.read(path, "")?;
-    let files = manifest::with_bases(files_below_path, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
-    let files = manifest::with_templates(files, |name| read_template(root, repository.as_deref(), name))?;
+    let files =
+        manifest::add_base_files(files_below_path, |dir: &str| reader.read_base(root, repository.as_deref(), dir))?;
+    let files = manifest::add_template_files(files, |name| read_template(root, repository.as_deref(), name))?;
     // The base of an overlay may be a directory that was already read, so remove duplicates.
     reader.skipped.sort();
     reader.skipped.dedup();

@@ -7,7 +7,7 @@
 use hafen_api::report::planned;
 use hafen_api::types::{Impact, OutageView, PlanView, PlannedAction};
 use hafen_model::{InstanceId, Kind, NodeId, Reason, Spec};
-use hafen_plan::{SequencedEntry, TransitionAction, TransitionOp, TransitionOutcome, Verdict};
+use hafen_plan::{InstanceVerdict, SequencedEntry, TransitionAction, TransitionOp, TransitionOutcome};
 use hafen_state::State;
 use std::collections::BTreeMap;
 
@@ -108,7 +108,7 @@ fn reason_of(outcome: &TransitionOutcome, index: usize) -> Option<&Reason> {
         return Some(&placement.reason);
     }
     for (id, _) in instances {
-        if let Some(Verdict::Wait(reason) | Verdict::Blocked(reason)) = assignment.verdicts.get(id) {
+        if let Some(InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) = assignment.verdicts.get(id) {
             return Some(reason);
         }
     }

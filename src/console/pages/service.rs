@@ -26,7 +26,7 @@ pub fn service_page(
     let verdicts = why.instances.iter().map(|instance| &instance.verdict);
     let worst_verdict = verdicts.min_by_key(|verdict| verdict.verdict == Verdict::Keep);
     let notable_verdict = worst_verdict.filter(|verdict| !verdict.is_as_desired());
-    let suspect = if row.wrong { evidence.and_then(FailureDetails::suspect_word) } else { None };
+    let suspect_word = if row.wrong { failure_details.and_then(FailureDetails::suspect_word) } else { None };
     let details = html! {
         p { (row.what) @if let Some(verdict) = notable_verdict { ": " (with_code_spans(&verdict.reason)) } }
         @if ctx.may_act { .row { (action_buttons(ctx, row)) } }

@@ -16,7 +16,7 @@ use hafen_manifest::{self as manifest, Loaded, SourceTree};
 use hafen_model::{Diagnostic, Kind, Revision, Spec};
 use hafen_plan::{TargetProposal, WaivedChecks, check_target};
 use hafen_source::receive::PushOptions;
-use hafen_source::{PushedRules, Repo, SourceError};
+use hafen_source::{Repo, RevisionSignatureRules, SourceError};
 use hafen_state::State;
 use hafen_state::port::Log;
 use hafen_whatif as whatif;
@@ -63,7 +63,7 @@ impl CheckedManifests {
 
 /// Checks manifests as if they were pushed now.
 pub(crate) async fn check_tree(daemon: &Daemon, tree: SourceTree, options: &PushOptions) -> CheckedManifests {
-    let agent_names = manifest::agents_named(&tree.files);
+    let agent_names = manifest::referenced_agents(&tree.files);
     let catalogue = daemon.runner().catalogue().read(&agent_names).await;
     let loaded = check_promises(manifest::load_tree(&tree, &catalogue)).await;
     let Some(spec) = loaded.spec else {
@@ -143,7 +143,7 @@ pub(crate) async fn signature_refusal(
     let signature_check = run_git(repo, move |repo| {
         let current_rules = match &current_spec {
             Some(spec) => signature_rules(spec),
-            None => PushedRules { rules: &[], cluster: None },
+            None => RevisionSignatureRules { rules: &[], cluster: None },
         };
         repo.check_signatures(target.as_ref(), current_rules, &tip, signature_rules(&next_spec))
     });
@@ -154,8 +154,8 @@ pub(crate) async fn signature_refusal(
 }
 
 /// The spec's rules for commit signatures, and the place in the manifests where its Cluster is defined.
-pub(crate) fn signature_rules(spec: &Spec) -> PushedRules<'_> {
-    PushedRules { rules: &spec.cluster.signatures, cluster: spec.origin(Kind::Cluster, &spec.cluster.name) }
+pub(crate) fn signature_rules(spec: &Spec) -> RevisionSignatureRules<'_> {
+    RevisionSignatureRules { rules: &spec.cluster.signatures, cluster: spec.origin(Kind::Cluster, &spec.cluster.name) }
 }
 
 /// The revision of the target. None before the first push.

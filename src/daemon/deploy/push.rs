@@ -140,7 +140,7 @@ async fn push_checked(
 
     let mut commands = Vec::new();
     if options.allow_held
-        && let Some(hold) = state.rollout.matching_hold(&spec)
+        && let Some(hold) = state.rollout.matching_held_revision(&spec)
     {
         commands.push(Command::ReleaseHold { revision: hold.revision.clone(), by: by.to_owned() });
     }

@@ -117,10 +117,10 @@ fn waiver_for(refusal: &TargetRefusal) -> Option<PushWaiver> {
         }
         TargetRefusal::RemovesUnmanaged(_) => Some(PushWaiver::Abandon),
         TargetRefusal::Suspended(_)
-        | TargetRefusal::OlderNodes
+        | TargetRefusal::FilesNeedNewerNodes
         | TargetRefusal::RenamesAmongOlderNodes(_)
-        | TargetRefusal::ForgetsDiverged { .. }
-        | TargetRefusal::Unfollowable(_)
+        | TargetRefusal::ForgetsDivergedReplica { .. }
+        | TargetRefusal::RefusedByState(_)
         | TargetRefusal::NoVoter
         | TargetRefusal::NoQuorum { .. }
         | TargetRefusal::NoMember => None,

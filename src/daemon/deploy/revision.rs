@@ -14,10 +14,10 @@ pub fn read_manifests(repo: &Repo, revision: &Revision, subdir: &str) -> Result<
     let mut tree_reader =
         TreeReader { repo, revision, remaining_limits: ReadLimits::default(), tree: SourceTree::default() };
     let own_files = tree_reader.read_dir(subdir)?;
-    let files = manifest::with_bases(own_files, |dir| tree_reader.read_base(dir))?;
+    let files = manifest::add_base_files(own_files, |dir| tree_reader.read_base(dir))?;
     let read_template = repo.file_reader(revision, hafen_files::MAX_TEMPLATE_BYTES as u64)?;
     let mut tree = tree_reader.tree;
-    tree.files = manifest::with_templates(files, read_template)?;
+    tree.files = manifest::add_template_files(files, read_template)?;
     // An overlay's base may be a directory that was already read, so a skipped file may be listed twice.
     tree.skipped.sort();
     tree.skipped.dedup();

@@ -17,7 +17,7 @@ use hafen_api::{Access, Caller};
 use hafen_model::text::redact::redact;
 use hafen_model::{ChangeWindow, CommitState, GitSource, Revision};
 use hafen_net::RequestRetry;
-use hafen_source::{LocalWatch, watch_local};
+use hafen_source::{LocalRepoWatcher, watch_local_repo};
 use hafen_state::port::Log;
 use hafen_state::{Command, OUTBOX_LEVEL, State};
 use hyper::body::Bytes;
@@ -43,7 +43,7 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 struct SourceFollower {
     source: Option<GitSource>,
     /// Watches the source repository for changes, if it is a local path.
-    watch: Option<LocalWatch>,
+    watch: Option<LocalRepoWatcher>,
     rejected: Option<RejectedRevision>,
     /// A fetched commit that cannot become the target yet, and that was already reported to the forge as pending.
     pending_revision: Option<Revision>,
@@ -123,7 +123,7 @@ pub(crate) async fn follow_source(daemon: Arc<Daemon>) {
         {
             if follower.watch.is_none() {
                 // If the URL is not a local path, or cannot be watched, only the interval starts fetches.
-                follower.watch = watch_local(url, hint_sender.clone()).unwrap_or(None);
+                follower.watch = watch_local_repo(url, hint_sender.clone()).unwrap_or(None);
             }
             if is_leader {
                 poll_source(&daemon, url, &source.branch, &mut follower).await;

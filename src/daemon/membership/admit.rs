@@ -37,7 +37,7 @@ pub(crate) async fn admit(daemon: &Daemon, request: &JoinRequest) -> Result<Mach
     let supports_machine_numbers = state.feature_level >= SECTIONS_LEVEL;
     let mut predecessor_note = None;
     if supports_machine_numbers && state.admitted.contains_key(name) {
-        if !state.is_vacant(name) {
+        if !state.is_node_name_vacant(name) {
             return Err(name_taken_error(&state, name, &daemon.node_config().name));
         }
         predecessor_note = Some(describe_predecessor(&state, name));

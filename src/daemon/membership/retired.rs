@@ -9,7 +9,7 @@ use crate::shared::Daemon;
 use hafen_log::{AwaitedMembers, LogError, RevertReport};
 use hafen_model::{BootId, NodeId, duration};
 use hafen_net::HeartbeatService;
-use hafen_reconcile::{Event, RetirementReason};
+use hafen_reconcile::{NodeEvent, RetirementReason};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::mpsc;
@@ -35,7 +35,7 @@ const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) async fn wait_for_log_halt(
     daemon: Arc<Daemon>,
     boot: BootId,
-    events: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedSender<NodeEvent>,
 ) -> LogError {
     let mut halt_reason = daemon.log().watch_halt();
     let reason = match halt_reason.wait_for(Option::is_some).await {
@@ -55,7 +55,7 @@ pub(crate) async fn wait_for_log_halt(
     );
     daemon.set_condition(RECOVERY_CONDITION, Some(reason.to_string()));
     // Sending fails only if the event loop has already ended.
-    let _ = events.send(Event::Retired(retirement));
+    let _ = events.send(NodeEvent::Retired(retirement));
     match retirement {
         RetirementReason::LeftBehind => std::future::pending().await,
         RetirementReason::OldDisk => loop {
@@ -110,12 +110,12 @@ async fn announce_disk_reverted(daemon: &Arc<Daemon>, boot: &BootId, reason: &Lo
 }
 
 /// Forwards to the reconciler the reports of other nodes whose disks were restored to an older state.
-pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<Event>) {
+pub(crate) async fn forward_reverted_notices(daemon: Arc<Daemon>, events: mpsc::UnboundedSender<NodeEvent>) {
     let mut notices = daemon.log().watch_revert_reports();
     while notices.changed().await.is_ok() {
         let latest_reports = notices.borrow_and_update().clone();
         for RevertReport { node, boot, why: reason } in latest_reports.into_values() {
-            if events.send(Event::DiskReverted { node, boot, reason }).is_err() {
+            if events.send(NodeEvent::DiskReverted { node, boot, reason }).is_err() {
                 return;
             }
         }

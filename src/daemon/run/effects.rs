@@ -9,7 +9,7 @@ use hafen_agent::{AgentRunner, Watchdog};
 use hafen_log::RaftLog;
 use hafen_net::HeartbeatService;
 use hafen_reconcile::PowerReading;
-use hafen_reconcile::{Effect, Event, WatchdogError};
+use hafen_reconcile::{Effect, NodeEvent, WatchdogFailure};
 use hafen_state::FenceOutcome;
 use hafen_state::port::Log;
 use std::path::Path;
@@ -21,7 +21,7 @@ use tokio::sync::mpsc;
 pub(crate) struct EffectExecutor {
     pub log: RaftLog<PeerTransport>,
     pub runner: AgentRunner,
-    pub events: mpsc::UnboundedSender<Event>,
+    pub events: mpsc::UnboundedSender<NodeEvent>,
     pub outputs: AgentOutputs,
     pub heartbeats: Arc<HeartbeatService>,
     pub watchdog: Arc<Watchdog>,
@@ -40,7 +40,7 @@ impl EffectExecutor {
                         None => log.propose(commands).await,
                         Some(term) => log.propose_as_leader(term, commands).await,
                     };
-                    let _ = events.send(Event::ProposalAnswered { id, result });
+                    let _ = events.send(NodeEvent::ProposalAnswered { id, result });
                 });
             }
             Effect::RunAgent { op, request } => {
@@ -48,20 +48,22 @@ impl EffectExecutor {
                 tokio::spawn(async move {
                     let outcome = executor.runner.run(request.clone()).await;
                     executor.outputs.record(request, &outcome);
-                    let _ = executor.events.send(Event::OpFinished { op, outcome });
+                    let _ = executor.events.send(NodeEvent::OpFinished { op, outcome });
                 });
             }
             Effect::RunFileJob(job) => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
-                tokio::spawn(async move { events.send(Event::FileJobFinished(runner.run_file_job(job).await)).ok() });
+                tokio::spawn(
+                    async move { events.send(NodeEvent::FileJobFinished(runner.run_file_job(job).await)).ok() },
+                );
             }
             Effect::ReconcileGuest { guest } => {
                 let runner = self.runner.clone();
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     let requeue_delay = runner.reconcile_guest(&guest).await;
-                    let _ = events.send(Event::GuestReconciled { guest, requeue_after: requeue_delay });
+                    let _ = events.send(NodeEvent::GuestReconciled { guest, requeue_after: requeue_delay });
                 });
             }
             Effect::CheckSync { resource, command, timeout } => {
@@ -69,7 +71,7 @@ impl EffectExecutor {
                 let events = self.events.clone();
                 tokio::spawn(async move {
                     let is_in_sync = runner.run_promote_if(&resource, &command, timeout).await;
-                    let _ = events.send(Event::SyncChecked { resource, in_sync: is_in_sync });
+                    let _ = events.send(NodeEvent::SyncChecked { resource, in_sync: is_in_sync });
                 });
             }
             Effect::WatchProcesses { instance, agent } => {
@@ -92,7 +94,7 @@ impl EffectExecutor {
                         None => fencing::switch_off(&runner, &target, &devices, timeout).await,
                     };
                     tracing::warn!(attempt = attempt.0, node = %target, ?outcome, "fencing ended");
-                    let _ = events.send(Event::FenceFinished { attempt, outcome });
+                    let _ = events.send(NodeEvent::FenceFinished { attempt, outcome });
                 });
             }
             Effect::SwitchOn { attempt, target, devices, timeout } => {
@@ -102,7 +104,7 @@ impl EffectExecutor {
                     let result = fencing::switch_on(&runner, &target, &devices, timeout).await;
                     let error = result.err().map(|error| error.to_string());
                     tracing::info!(attempt = attempt.0, node = %target, ?error, "switched on");
-                    let _ = events.send(Event::SwitchedOn { attempt, error });
+                    let _ = events.send(NodeEvent::SwitchedOn { attempt, error });
                 });
             }
             Effect::CheckDevice { name, device, target } => {
@@ -126,7 +128,7 @@ impl EffectExecutor {
                             tracing::warn!(device = %name, error, "a fencing device fails its check")
                         }
                     }
-                    let _ = events.send(Event::DeviceChecked { device: name, reading });
+                    let _ = events.send(NodeEvent::DeviceChecked { device: name, reading });
                 });
             }
             Effect::AcknowledgeHeartbeats { acks } => self.heartbeats.acknowledge(acks),
@@ -137,7 +139,8 @@ impl EffectExecutor {
                     if let Ok(facts) = &result {
                         tracing::info!(identity = facts.identity, timeout = ?facts.timeout, "the watchdog is armed");
                     }
-                    let _ = events.send(Event::WatchdogArmed(result.map_err(|error| WatchdogError(error.to_string()))));
+                    let _ = events
+                        .send(NodeEvent::WatchdogArmed(result.map_err(|error| WatchdogFailure(error.to_string()))));
                 });
             }
             Effect::PetWatchdog { until } => self.watchdog.pet_until(until),
@@ -145,7 +148,7 @@ impl EffectExecutor {
                 let events = self.events.clone();
                 self.watchdog.release(move |failure| {
                     if let Some(error) = failure {
-                        let _ = events.send(Event::WatchdogArmed(Err(WatchdogError(error))));
+                        let _ = events.send(NodeEvent::WatchdogArmed(Err(WatchdogFailure(error))));
                     }
                 });
             }
@@ -158,7 +161,7 @@ impl EffectExecutor {
                 tokio::spawn(async move {
                     let (delivery, retry_after) = commit_status::report_status(destination, &status).await;
                     tracing::info!(revision = status.revision.short(), state = %status.state, ?delivery, "told the forge");
-                    let _ = events.send(Event::CommitStatusSent { number, status, delivery, retry_after });
+                    let _ = events.send(NodeEvent::CommitStatusSent { number, status, delivery, retry_after });
                 });
             }
             // The event loop handles this effect itself.

@@ -13,8 +13,8 @@ use hafen_model::{DeviceId, FailureDetection};
 use hafen_net::{HeartbeatService, PeerClients, clock};
 use hafen_plan::Graph;
 use hafen_reconcile::{
-    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Event, Lag, MAX_POLL_INTERVAL, Node, ProgressSnapshot,
-    ReconcilerConfig, UncommittedPhase,
+    ContactSnapshot, DeviceAnswers, DeviceCheckResult, Effect, Lag, MAX_POLL_INTERVAL, Node, NodeEvent,
+    ProgressSnapshot, ReconcilerConfig, UncommittedPhase,
 };
 use hafen_state::ClaimKey;
 use hafen_state::port::Log;
@@ -78,7 +78,7 @@ impl CoreStatus {
 
 /// The sources of events, apart from the log.
 pub(crate) struct EventLoopInputs {
-    pub events: mpsc::UnboundedReceiver<Event>,
+    pub events: mpsc::UnboundedReceiver<NodeEvent>,
     pub process_exits: mpsc::Receiver<ProcessDeath>,
     pub heartbeats: Arc<HeartbeatService>,
     pub peers: PeerClients,
@@ -102,7 +102,7 @@ pub(crate) async fn run(
     shutdown: CancellationToken,
 ) -> LoopExit {
     let mut node = Node::new(config, clock::time_since_boot());
-    let _ = executor.events.send(Event::FileSetsFound(executor.runner.load_file_sets()));
+    let _ = executor.events.send(NodeEvent::FileSetsFound(executor.runner.load_file_sets()));
     let mut states = log.watch_state();
     let mut raft_status = log.watch_view();
     let mut contact_changes = inputs.heartbeats.changes();
@@ -123,17 +123,17 @@ pub(crate) async fn run(
         let first_event = tokio::select! {
             () = shutdown.cancelled() => return LoopExit::ServicesMayRun,
             changed = states.changed() => match changed {
-                Ok(()) => Event::Committed(states.borrow_and_update().clone()),
+                Ok(()) => NodeEvent::Committed(states.borrow_and_update().clone()),
                 Err(_) => return LoopExit::ServicesMayRun,
             },
             changed = raft_status.changed() => match changed {
-                Ok(()) => Event::Leadership(raft_status.borrow_and_update().leadership.clone()),
+                Ok(()) => NodeEvent::Leadership(raft_status.borrow_and_update().leadership.clone()),
                 Err(_) => return LoopExit::ServicesMayRun,
             },
             Some(event) = inputs.events.recv() => event,
             Some(exit) = inputs.process_exits.recv() => {
                 tracing::info!(resource = %exit.instance, what = %exit.description, "something ended");
-                Event::ProcessDied { instance: exit.instance }
+                NodeEvent::ProcessDied { instance: exit.instance }
             }
             changed = contact_changes.changed() => {
                 if changed.is_ok() {
@@ -144,28 +144,30 @@ pub(crate) async fn run(
             }
             _ = idle_poll.tick() => contacts_event(&inputs.heartbeats),
             Ok(()) = snapshot_times.changed(), if !are_heartbeats_settled => contacts_event(&inputs.heartbeats),
-            () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => Event::Tick,
+            () = tokio::time::sleep(sleep.unwrap_or(Duration::MAX)), if sleep.is_some() => NodeEvent::Tick,
         };
-        if let Event::Contacts(contacts) = &first_event {
+        if let NodeEvent::Contacts(contacts) = &first_event {
             are_heartbeats_settled =
                 !node.is_leased() && contacts.is_settled(detection.heartbeat, detection.suspect_after);
             snapshot_times.mark_unchanged();
             idle_poll.reset();
         }
-        let has_contacts_event = matches!(first_event, Event::Contacts(_));
+        let has_contacts_event = matches!(first_event, NodeEvent::Contacts(_));
         let mut events = drain_pending_events(first_event, &mut inputs.events, &mut states);
         if has_contacts_event {
             let quorum_ack_age = raft_status.borrow().quorum_ack_age;
-            events
-                .push(Event::LogProgress(ProgressSnapshot::from_table(&inputs.heartbeats.contacts(), quorum_ack_age)));
+            events.push(NodeEvent::LogProgress(ProgressSnapshot::from_table(
+                &inputs.heartbeats.contacts(),
+                quorum_ack_age,
+            )));
         }
         if let Some(sent_at) = inputs.heartbeats.contacts().lease_start
             && lease_start != Some(sent_at)
         {
             lease_start = Some(sent_at);
-            events.push(Event::LeaseRenewed { sent_at });
+            events.push(NodeEvent::LeaseRenewed { sent_at });
         }
-        let has_new_state = events.iter().any(|event| matches!(event, Event::Committed(_)));
+        let has_new_state = events.iter().any(|event| matches!(event, NodeEvent::Committed(_)));
         if has_new_state {
             let state = log.state();
             if state.now_ms != agreed_time.0 {
@@ -223,8 +225,8 @@ pub(crate) async fn run(
     }
 }
 
-fn contacts_event(heartbeats: &HeartbeatService) -> Event {
-    Event::Contacts(ContactSnapshot::from_table(&heartbeats.contacts()))
+fn contacts_event(heartbeats: &HeartbeatService) -> NodeEvent {
+    NodeEvent::Contacts(ContactSnapshot::from_table(&heartbeats.contacts()))
 }
 
 /// Builds a [`CoreStatus`] from the reconciler. The action graph and the device checks are reused from `previous`,
@@ -273,10 +275,10 @@ fn idle_poll_interval(detection: &FailureDetection) -> tokio::time::Interval {
 /// Returns `first` and the other queued events as one batch. A new committed state goes to the front, because the
 /// reconciler expects to have seen a log entry before it gets the result of that entry's proposal.
 fn drain_pending_events(
-    first_event: Event,
-    events: &mut mpsc::UnboundedReceiver<Event>,
+    first_event: NodeEvent,
+    events: &mut mpsc::UnboundedReceiver<NodeEvent>,
     states: &mut watch::Receiver<Arc<hafen_state::State>>,
-) -> Vec<Event> {
+) -> Vec<NodeEvent> {
     let mut batch = vec![first_event];
     while batch.len() < MAX_EVENTS_PER_STEP
         && let Ok(event) = events.try_recv()
@@ -284,7 +286,7 @@ fn drain_pending_events(
         batch.push(event);
     }
     if states.has_changed().unwrap_or(false) {
-        batch.insert(0, Event::Committed(states.borrow_and_update().clone()));
+        batch.insert(0, NodeEvent::Committed(states.borrow_and_update().clone()));
     }
     batch
 }

@@ -8,7 +8,7 @@
 use super::transport::PeerTransport;
 use hafen_log::RaftLog;
 use hafen_net::{HeartbeatService, clock};
-use hafen_reconcile::Event;
+use hafen_reconcile::NodeEvent;
 use hafen_state::port::Log;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ const ROUND_INTERVAL: Duration = Duration::from_millis(250);
 pub(crate) async fn run_leadership_rounds(
     log: RaftLog<PeerTransport>,
     heartbeats: Arc<HeartbeatService>,
-    events: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedSender<NodeEvent>,
 ) {
     let mut ticks = tokio::time::interval(ROUND_INTERVAL);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
@@ -39,7 +39,7 @@ pub(crate) async fn run_leadership_rounds(
         if !log.confirm_leadership().await {
             continue;
         }
-        let event = Event::LeadershipConfirmed { term: leadership.term, started_at, heartbeats: newest_beats };
+        let event = NodeEvent::LeadershipConfirmed { term: leadership.term, started_at, heartbeats: newest_beats };
         if events.send(event).is_err() {
             return;
         }

@@ -195,7 +195,7 @@ fn spawn_background_tasks(
     // The reconciler must know of an uncommitted `hafen recover` before its first step.
     let statement = recover::pending_statement(data_dir, log.identity().generation);
     if let Some(statement) = &statement {
-        let _ = events.send(reconcile::Event::Recovering { generation: statement.generation });
+        let _ = events.send(reconcile::NodeEvent::Recovering { generation: statement.generation });
     }
     tokio::spawn(manage_members(daemon.clone(), data_dir.to_owned(), statement));
     tokio::spawn(recover::report_left_behind(daemon.clone(), left_behind_notices));
@@ -293,7 +293,7 @@ fn secrets_recipient() -> Option<String> {
 
 /// Ends the daemon after SIGTERM or SIGINT, and leaves all services running. To leave the cluster, use `hafen agent
 /// --stop`.
-async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::Event>, shutdown: CancellationToken) {
+async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::NodeEvent>, shutdown: CancellationToken) {
     use tokio::signal::unix::{SignalKind, signal};
     let Ok(mut sigterm) = signal(SignalKind::terminate()) else { return };
     let Ok(mut sigint) = signal(SignalKind::interrupt()) else { return };
@@ -303,7 +303,7 @@ async fn shut_down_on_signal(events: mpsc::UnboundedSender<reconcile::Event>, sh
         () = shutdown.cancelled() => return,
     }
     // Let the reconciler announce the restart first, so that the cluster does not treat it as a node failure.
-    if events.send(reconcile::Event::Restart).is_ok() {
+    if events.send(reconcile::NodeEvent::Restart).is_ok() {
         tokio::select! {
             () = tokio::time::sleep(RESTART_TIMEOUT) => {}
             _ = sigterm.recv() => {}

@@ -231,7 +231,7 @@ impl OperateBackend for Daemon {
         // Refuse an invalid request before any device is queried.
         collect_device_answers(&reconcile::DeviceAnswers::new())?;
         let node = request.node.as_deref().map(NodeId::new);
-        let _ = self.parts.events.send(reconcile::Event::CheckDevicesNow { node });
+        let _ = self.parts.events.send(reconcile::NodeEvent::CheckDevicesNow { node });
         let mut core_status = self.parts.core_status.clone();
         let all_answered = core_status.wait_for(|status| {
             collect_device_answers(&status.device_answers).is_ok_and(|progress| !progress.is_pending)
@@ -330,7 +330,7 @@ impl LocalBackend for Daemon {
                 self.leaves_permanently.store(true, Ordering::SeqCst);
             }
         }
-        let result = self.parts.events.send(reconcile::Event::Stop);
+        let result = self.parts.events.send(reconcile::NodeEvent::Stop);
         result.map_err(|_| ApiError::new(ErrorCode::Internal, "the daemon is ending already"))
     }
 }

@@ -117,7 +117,7 @@ pub(crate) async fn take_down_disk_replicas(daemon: &Daemon) {
     let local_disks = state.disks.values().filter(|record| record.place.peer_of(&daemon.node_config().name).is_some());
     let guests: BTreeSet<&ResourceId> = local_disks.map(|record| &record.guest).collect();
     let take_down = |guest| async move {
-        if let Err(why) = daemon.runner().leave_drbd_pairs(guest).await {
+        if let Err(why) = daemon.runner().take_down_drbd_disks(guest).await {
             tracing::warn!(%guest, why = why.to_string(), "its copies stay up");
         }
     };

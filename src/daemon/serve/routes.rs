@@ -187,9 +187,8 @@ async fn check_file_sets(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Resp
 
 async fn answer_guest_query(State(daemon): State<Arc<Daemon>>, body: Bytes) -> Response {
     match serde_json::from_slice::<guests::GuestQueryRequest>(&body) {
-        Ok(request) => {
-            axum::Json(daemon.runner().answer_guest_question(&request.guest, request.question).await).into_response()
-        }
+        Ok(request) => axum::Json(daemon.runner().answer_guest_peer_request(&request.guest, request.question).await)
+            .into_response(),
         Err(error) => (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
     }
 }

@@ -172,7 +172,7 @@ impl<'a> FileSetChecker<'a, '_> {
             );
         }
         if id.resource().is_some() {
-            for path in &analysis.started_at_boot {
+            for path in &analysis.quadlets_started_at_boot {
                 let message = format!("{path} would start at boot, beside the cluster");
                 self.add(Code::StartsAtBoot, (id, path), message, "remove its section `[Install]`");
             }

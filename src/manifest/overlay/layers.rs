@@ -7,7 +7,7 @@
 //! outside all bases belong to the cluster itself. The order of layers and files does not depend on which directory the
 //! paths are relative to.
 //!
-//! Deliberately absent: reading directories. [`with_bases`] asks its caller for the files of a base.
+//! Deliberately absent: reading directories. [`add_base_files`] asks its caller for the files of a base.
 
 use super::OverlayDocument;
 use crate::SourceFile;
@@ -34,7 +34,7 @@ pub(super) struct OverlayLayer {
 /// Adds the files of all base directories that the Overlays in `files` name, recursively. `read_dir` returns the files
 /// of one directory, or an empty list if it does not exist. Its argument is relative to the same root as the paths in
 /// `files`, and begins with `..` for a base outside that root.
-pub fn with_bases<E>(
+pub fn add_base_files<E>(
     mut files: Vec<SourceFile>,
     mut read_dir: impl FnMut(&str) -> Result<Vec<SourceFile>, E>,
 ) -> Result<Vec<SourceFile>, E> {
@@ -391,7 +391,7 @@ mod tests {
             bytes: format!("kind: Overlay\nspec: {{ bases: {bases} }}\n").into_bytes(),
         };
         let mut requested_dirs = Vec::new();
-        let files = with_bases(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
+        let files = add_base_files(vec![overlay("c/prod/o.yaml", "[../../a, ../../gone]")], |dir| {
             requested_dirs.push(dir.to_owned());
             Ok::<_, ()>(match dir {
                 "a" => vec![overlay("a/o.yaml", "[../b, ../a]")],

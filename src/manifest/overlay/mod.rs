@@ -26,7 +26,7 @@ use super::schema::structure;
 use super::yaml::tree::{SourceSpan, YamlDocument, YamlNode, YamlValue};
 use serde_json::Value as Json;
 
-pub use layers::{cluster_dirs, with_bases};
+pub use layers::{add_base_files, cluster_dirs};
 pub(super) use raw::RawOverlay;
 
 /// The maximum number of variable substitutions, and of patched fields, in one cluster. It allows several for each of

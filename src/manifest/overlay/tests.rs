@@ -2,7 +2,7 @@
 //! `manifest/cases/overlay*.txt`.
 
 use crate::{
-    FieldSource, Purpose, SourceFile, agent_snapshot, agents_named, listing, load, load_for, render_manifests,
+    FieldSource, Purpose, SourceFile, agent_snapshot, listing, load, load_for, referenced_agents, render_manifests,
 };
 use hafen_model::{AgentCatalogue, Kind, Spec};
 use proptest::prelude::*;
@@ -38,7 +38,7 @@ fn without_origins(mut spec: Spec) -> Spec {
 fn one_base_makes_two_clusters_without_findings() {
     let load = |cluster: &str| {
         let files = example_files(cluster);
-        let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &agents_named(&files)));
+        let loaded = load(&files, &agent_snapshot::complete(AgentCatalogue::default(), &referenced_agents(&files)));
         let unwanted: Vec<_> = loaded.diagnostics.iter().filter(|diagnostic| diagnostic.code != "HA0605").collect();
         assert!(unwanted.is_empty(), "{unwanted:#?}");
         loaded.spec.unwrap()

@@ -17,7 +17,7 @@ pub mod unplaced;
 
 use super::order;
 use super::place::assign::assign;
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{NodeIdx, ResourceIdx, UnitIdx};
 use crate::place::context::{PlacementUnit, PlanContext};
 use crate::place::evictions::solve_placement;
@@ -64,7 +64,7 @@ pub struct InstanceExplanation {
     pub node: Option<NodeId>,
     pub role: Option<Role>,
     pub reason: Option<Reason>,
-    pub verdict: Verdict,
+    pub verdict: InstanceVerdict,
 }
 
 /// The score of one node, and its parts.
@@ -215,7 +215,7 @@ fn explain_instances(
     let placements = assignment.placements.iter().filter(|(id, _)| member_ids.contains(&&id.resource));
     placements
         .map(|(id, assigned)| {
-            let planned_verdict = assignment.verdicts.get(id).cloned().unwrap_or(Verdict::Keep);
+            let planned_verdict = assignment.verdicts.get(id).cloned().unwrap_or(InstanceVerdict::Keep);
             // For an assigned instance, prefer the verdict from the step graph, which knows what the instance waits
             // for.
             let verdict = match (graph.verdicts().get(id), assigned) {

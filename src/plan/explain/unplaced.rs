@@ -1,7 +1,7 @@
 //! Lists the instances that are wanted and have no node, and the resources that are promoted nowhere.
 
-use crate::Verdict;
-use crate::place::assign::Assignment;
+use crate::InstanceVerdict;
+use crate::place::assign::ProposedAssignment;
 use hafen_model::{InstanceId, Reason, ResourceId, Role, Score, Spec, TargetRole};
 use hafen_state::{Phase, State};
 use std::collections::BTreeMap;
@@ -21,7 +21,7 @@ pub struct UnpromotedResource {
 }
 
 /// The resources of promotable clones that run, and that this assignment promotes nowhere.
-pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &Assignment) -> Vec<UnpromotedResource> {
+pub fn unpromoted_resources(spec: &Spec, state: &State, assignment: &ProposedAssignment) -> Vec<UnpromotedResource> {
     let mut unpromoted = Vec::new();
     for (name, clone) in &spec.clones {
         if clone.promotable.is_none_or(|promotable| promotable.max == 0) {
@@ -52,7 +52,7 @@ fn should_be_promoted(spec: &Spec, name: &ResourceId) -> bool {
 }
 
 /// Whether a replica is assigned the promoted role, or may still have it on a lost node.
-fn is_promoted_somewhere(state: &State, assignment: &Assignment, resource: &ResourceId) -> bool {
+fn is_promoted_somewhere(state: &State, assignment: &ProposedAssignment, resource: &ResourceId) -> bool {
     let mut placements = assignment.placements.iter().filter(|(id, _)| &id.resource == resource);
     state.claims_of(resource).any(|(key, claim)| claim.role == Role::Promoted && !state.is_online(&key.node))
         || placements.any(|(_, assigned)| assigned.as_ref().is_some_and(|assigned| assigned.role == Role::Promoted))
@@ -69,19 +69,19 @@ fn unpromoted_reasons(spec: &Spec, state: &State, resource: &ResourceId) -> Stri
 }
 
 /// The instances that have no node: those that no node may run, and those that are ordered after such an instance.
-pub fn unplaced_instances(assignment: &Assignment) -> BTreeMap<&InstanceId, &Reason> {
+pub fn unplaced_instances(assignment: &ProposedAssignment) -> BTreeMap<&InstanceId, &Reason> {
     let mut unplaced: BTreeMap<&InstanceId, &Reason> = BTreeMap::new();
     let mut dependants_by_resource: BTreeMap<&ResourceId, Vec<(&InstanceId, &Reason)>> = BTreeMap::new();
     for (id, verdict) in &assignment.verdicts {
         let is_placed = assignment.placements.get(id).is_some_and(Option::is_some);
         match verdict {
-            Verdict::Blocked(reason @ Reason::NoNode { .. }) => {
+            InstanceVerdict::Blocked(reason @ Reason::NoNode { .. }) => {
                 unplaced.insert(id, reason);
             }
-            Verdict::Wait(reason @ Reason::After { instance, .. }) if !is_placed => {
+            InstanceVerdict::Wait(reason @ Reason::After { instance, .. }) if !is_placed => {
                 dependants_by_resource.entry(&instance.resource).or_default().push((id, reason));
             }
-            Verdict::Keep | Verdict::Act | Verdict::Wait(_) | Verdict::Blocked(_) => {}
+            InstanceVerdict::Keep | InstanceVerdict::Act | InstanceVerdict::Wait(_) | InstanceVerdict::Blocked(_) => {}
         }
     }
     let mut queue: Vec<&ResourceId> = unplaced.keys().map(|id| &id.resource).collect();

@@ -6,7 +6,7 @@
 //! The steps of an order's `then` are sorted by the key that pairs them with steps of `first`, so that each step of
 //! `first` finds its partners quickly.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, StepKind};
 use crate::order::intents::predecessors::PredecessorIndex;
@@ -154,7 +154,7 @@ impl StepGraphBuilder<'_, '_> {
                 && let Some(&reason) =
                     unstoppable_reasons.get(&PairingKey::new(ordering, intents, first.instance, first.node))
             {
-                self.block_step(first.vertex, Verdict::Blocked(reason.clone()));
+                self.block_step(first.vertex, InstanceVerdict::Blocked(reason.clone()));
             }
         }
     }
@@ -210,7 +210,7 @@ impl StepGraphBuilder<'_, '_> {
                 None => self.ctx.representative_instance(alternatives[0].first),
             };
             let role = alternatives[0].waits_for_promotion().then_some(Role::Promoted);
-            self.block_step(then.vertex, Verdict::Wait(Reason::After { instance, role }));
+            self.block_step(then.vertex, InstanceVerdict::Wait(Reason::After { instance, role }));
         }
     }
 

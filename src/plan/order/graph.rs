@@ -5,7 +5,7 @@
 //!
 //! Deliberately absent: decisions (`order` makes them), and anything that is kept from one graph to the next.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{Idx, StepIdx};
 use hafen_model::{ActionKind, Epoch, InstanceId, NodeId, Reason, ResourceId, Role};
 use hafen_state::ClaimKey;
@@ -114,7 +114,7 @@ impl StepKind {
 pub struct StepVertex {
     pub step: Step,
     /// Why the step cannot be done, whatever happens to its predecessors.
-    pub blocker: Option<Verdict>,
+    pub blocker: Option<InstanceVerdict>,
     /// The node of this step is already carrying it out.
     pub is_running: bool,
     /// Whether the step still needs its announcement: the replicas of its clone must be notified first, and no
@@ -129,10 +129,10 @@ impl StepVertex {
             None => false,
             // Fencing ends a wait for a lost node. A feature that hafen lacks does not count either, because Pacemaker
             // would carry out the step.
-            Some(Verdict::Wait(reason) | Verdict::Blocked(reason)) => {
+            Some(InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) => {
                 !matches!(reason, Reason::NotInThisVersion { .. } | Reason::Fencing { .. } | Reason::NodeLost { .. })
             }
-            Some(Verdict::Keep | Verdict::Act) => true,
+            Some(InstanceVerdict::Keep | InstanceVerdict::Act) => true,
         }
     }
 
@@ -215,7 +215,7 @@ impl IndexMut<StepIdx> for StepGraph {
 pub struct Graph {
     pub graph: StepGraph,
     pub index: BTreeMap<(StepKind, ClaimKey), StepIdx>,
-    pub verdicts: BTreeMap<InstanceId, Verdict>,
+    pub verdicts: BTreeMap<InstanceId, InstanceVerdict>,
     /// Pairs of a step and its alternative predecessors. The step needs at least one of them.
     pub alternative_predecessors: Vec<(StepIdx, Vec<StepIdx>)>,
 }
@@ -242,7 +242,7 @@ impl Graph {
 
     /// The clone operations that `node` must announce, so that the replicas are notified. These are its steps that wait
     /// only for their announcement. Each comes grouped with the same operation on other nodes.
-    pub fn to_announce(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
+    pub fn pending_announcements(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
         let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
         for vertex in
             self.index.values().filter(|vertex| self.graph[**vertex].is_unannounced && self.is_unobstructed(**vertex))
@@ -293,7 +293,7 @@ impl Graph {
     }
 
     /// Why a step cannot be done even when its predecessors are; None: it can.
-    pub fn blocked(&self, step: &Step) -> Option<&Verdict> {
+    pub fn blocked(&self, step: &Step) -> Option<&InstanceVerdict> {
         let vertex = self.index.get(&(step.kind.clone(), step.key.clone()))?;
         self.graph[*vertex].blocker.as_ref()
     }
@@ -306,7 +306,7 @@ impl Graph {
     }
 
     /// The verdict on every instance that has a claim or an assignment.
-    pub fn verdicts(&self) -> &BTreeMap<InstanceId, Verdict> {
+    pub fn verdicts(&self) -> &BTreeMap<InstanceId, InstanceVerdict> {
         &self.verdicts
     }
 
@@ -418,13 +418,13 @@ impl Graph {
     }
 
     /// What a step waits for, as a verdict; `Act` if it waits for nothing.
-    pub fn verdict_of(&self, vertex: StepIdx) -> Verdict {
+    pub fn verdict_of(&self, vertex: StepIdx) -> InstanceVerdict {
         if let Some(blocker) = &self.graph[vertex].blocker {
             return blocker.clone();
         }
-        let Some((before, _)) = self.graph.predecessors(vertex).next() else { return Verdict::Act };
+        let Some((before, _)) = self.graph.predecessors(vertex).next() else { return InstanceVerdict::Act };
         let before = &self.graph[before].step;
-        Verdict::Wait(match &before.kind {
+        InstanceVerdict::Wait(match &before.kind {
             StepKind::Fence { node } => Reason::Fencing { node: node.clone() },
             StepKind::Probe => Reason::NotProbed { node: before.key.node.clone() },
             StepKind::Notify { .. } => Reason::Told { instance: before.key.instance.clone() },

@@ -21,7 +21,7 @@ mod steps;
 mod verdicts;
 mod waits;
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{IndexVec, InstanceIdx, InstanceStepIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{EdgeStrength, Graph, Step, StepKind, StepVertex};
 use crate::order::intents::{InstanceIntents, decide_intents};
@@ -157,12 +157,14 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     /// Records why a step cannot be done. If there are several reasons, the first one wins.
-    fn block_step(&mut self, step: StepIdx, verdict: Verdict) {
+    fn block_step(&mut self, step: StepIdx, verdict: InstanceVerdict) {
         let vertex = &mut self.graph.graph[step];
         if !vertex.is_running {
             match &vertex.blocker {
                 // `NotInThisVersion` may be replaced, because any other reason tells the operator more.
-                None | Some(Verdict::Blocked(Reason::NotInThisVersion { .. })) => vertex.blocker = Some(verdict),
+                None | Some(InstanceVerdict::Blocked(Reason::NotInThisVersion { .. })) => {
+                    vertex.blocker = Some(verdict)
+                }
                 Some(_) => {}
             }
         }

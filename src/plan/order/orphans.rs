@@ -1,7 +1,7 @@
 //! Orders the stops of orphans: resources that still have claims but were removed from git. A resource that replaces an
 //! orphan waits for the orphan's stop.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;
 use crate::order::graph::{EdgeStrength, StepKind};
@@ -37,7 +37,7 @@ impl StepGraphBuilder<'_, '_> {
                 let old_name = live_claim.key.instance.resource.clone();
                 match self.stop_step_of(live_claim.key) {
                     Some(stop) => self.add_required_edge(stop, waiting_step),
-                    None => self.block_step(waiting_step, Verdict::Wait(Reason::SameAs { old: old_name })),
+                    None => self.block_step(waiting_step, InstanceVerdict::Wait(Reason::SameAs { old: old_name })),
                 }
             }
         }

@@ -1,6 +1,6 @@
 //! Turns the intent of each instance into steps, and orders the steps of one instance among themselves.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx};
 use crate::order::StepGraphBuilder;
 use crate::order::graph::StepKind;
@@ -108,7 +108,7 @@ impl StepGraphBuilder<'_, '_> {
                 if let Some(reason) = retry_reason
                     && let Some(vertex) = self.stop_step_of(live_claim.key)
                 {
-                    self.block_step(vertex, Verdict::Blocked(reason));
+                    self.block_step(vertex, InstanceVerdict::Blocked(reason));
                 }
             }
             Phase::Running | Phase::Promoting | Phase::Demoting | Phase::Reloading
@@ -232,7 +232,7 @@ impl StepGraphBuilder<'_, '_> {
         {
             self.wait_for_fencing(source, vertex);
         } else if let Some(ClaimDisposition::LeaveAlone(reason)) = disposition {
-            self.block_step(vertex, Verdict::Blocked(reason.clone()));
+            self.block_step(vertex, InstanceVerdict::Blocked(reason.clone()));
         }
     }
 

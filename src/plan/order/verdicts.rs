@@ -1,6 +1,6 @@
-//! Sums up the steps and claims of each instance in one [`Verdict`].
+//! Sums up the steps and claims of each instance in one [`InstanceVerdict`].
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::NodeIdx;
 use crate::order::StepGraphBuilder;
 use crate::order::intents::{ClaimDisposition, InstanceIntent};
@@ -13,22 +13,22 @@ impl StepGraphBuilder<'_, '_> {
     /// Gives each instance a verdict. It comes from the step that is closest to being done or, without steps, from the
     /// instance's claims.
     pub(super) fn set_verdicts(&mut self) {
-        let mut verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
+        let mut verdicts: BTreeMap<InstanceId, InstanceVerdict> = BTreeMap::new();
         for intent in &self.intents.instances {
             let claim_verdict = intent.claims.iter().find_map(|(live_claim, disposition)| match disposition {
-                ClaimDisposition::LeaveAlone(reason) => Some(Verdict::Blocked(reason.clone())),
-                ClaimDisposition::Adopt => Some(Verdict::Wait(Reason::Placed)),
+                ClaimDisposition::LeaveAlone(reason) => Some(InstanceVerdict::Blocked(reason.clone())),
+                ClaimDisposition::Adopt => Some(InstanceVerdict::Wait(Reason::Placed)),
                 ClaimDisposition::AwaitEvidence => Some(unclean_node_verdict(self.ctx, live_claim.node)),
                 ClaimDisposition::Stay | ClaimDisposition::Stop(_) => None,
             });
             let awaits_start = intent.assigned.is_some() && intent.claims.is_empty();
             let idle_verdict = match intent.assigned {
                 Some((node, _)) if awaits_start => self.verdict_without_steps(intent, node),
-                Some(_) | None => Verdict::Keep,
+                Some(_) | None => InstanceVerdict::Keep,
             };
             verdicts.insert(intent.id.clone(), claim_verdict.unwrap_or(idle_verdict));
         }
-        let mut step_verdicts: BTreeMap<InstanceId, Verdict> = BTreeMap::new();
+        let mut step_verdicts: BTreeMap<InstanceId, InstanceVerdict> = BTreeMap::new();
         for step in &self.instance_steps {
             let id = self.intents.instances[step.instance].id.clone();
             let verdict = self.graph.verdict_of(step.vertex);
@@ -38,7 +38,7 @@ impl StepGraphBuilder<'_, '_> {
             }
         }
         for (id, verdict) in step_verdicts {
-            let stays_blocked = matches!(verdicts.get(&id), Some(Verdict::Blocked(_)));
+            let stays_blocked = matches!(verdicts.get(&id), Some(InstanceVerdict::Blocked(_)));
             if !stays_blocked {
                 verdicts.insert(id, verdict);
             }
@@ -48,16 +48,16 @@ impl StepGraphBuilder<'_, '_> {
 
     /// The verdict for an instance that is assigned but has neither a claim nor a step. Unless it is unmanaged, its
     /// assignment is outdated and about to change.
-    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> Verdict {
+    fn verdict_without_steps(&self, intent: &InstanceIntent<'_>, node: NodeIdx) -> InstanceVerdict {
         let node_info = &self.ctx.nodes[node];
         let is_managed = intent.resource.is_none_or(|resource| self.ctx.resources[resource].is_managed);
         if !is_managed {
-            return Verdict::Blocked(Reason::Unmanaged);
+            return InstanceVerdict::Blocked(Reason::Unmanaged);
         }
         match node_info.availability {
-            NodeAvailability::Online => Verdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
+            NodeAvailability::Online => InstanceVerdict::Wait(Reason::BetterNode { from: node_info.id.clone() }),
             NodeAvailability::Joining | NodeAvailability::Suspect | NodeAvailability::Absent => {
-                Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() })
+                InstanceVerdict::Wait(Reason::NodeLost { node: node_info.id.clone() })
             }
         }
     }
@@ -65,11 +65,11 @@ impl StepGraphBuilder<'_, '_> {
 
 /// Ranks the verdicts of one instance's steps; the lowest rank becomes the verdict of the instance. A step that can be
 /// done now ranks lowest.
-fn verdict_rank(verdict: &Verdict) -> u8 {
+fn verdict_rank(verdict: &InstanceVerdict) -> u8 {
     match verdict {
-        Verdict::Act => 0,
-        Verdict::Wait(_) => 1,
-        Verdict::Blocked(_) => 2,
-        Verdict::Keep => 3,
+        InstanceVerdict::Act => 0,
+        InstanceVerdict::Wait(_) => 1,
+        InstanceVerdict::Blocked(_) => 2,
+        InstanceVerdict::Keep => 3,
     }
 }

@@ -3,7 +3,7 @@
 //! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
 //! step of this plan ends the wait.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};
 use crate::order::graph::{Step, StepKind};
 use crate::order::intents::ClaimDisposition;
@@ -124,7 +124,7 @@ impl StepGraphBuilder<'_, '_> {
             NodeAvailability::Suspect if self.ctx.quirks.has(Quirk::NothingIsUnknown) => {}
             NodeAvailability::Suspect => self.wait_for_fencing(node, start),
             NodeAvailability::Joining => {
-                self.block_step(start, Verdict::Wait(Reason::NotProbed { node: node_info.id.clone() }))
+                self.block_step(start, InstanceVerdict::Wait(Reason::NotProbed { node: node_info.id.clone() }))
             }
             NodeAvailability::Absent => {}
         }
@@ -176,26 +176,26 @@ impl StepGraphBuilder<'_, '_> {
                 match disposition {
                     ClaimDisposition::AwaitEvidence => self.wait_for_fencing(live_claim.node, start.vertex),
                     ClaimDisposition::LeaveAlone(reason) => {
-                        self.block_step(start.vertex, Verdict::Blocked(reason.clone()))
+                        self.block_step(start.vertex, InstanceVerdict::Blocked(reason.clone()))
                     }
                     ClaimDisposition::Stay | ClaimDisposition::Stop(_) | ClaimDisposition::Adopt => {}
                 }
             }
             if let Some(reason) = &unfenced_reason {
-                self.block_step(start.vertex, Verdict::Blocked(reason.clone()));
+                self.block_step(start.vertex, InstanceVerdict::Blocked(reason.clone()));
             }
             let is_active = intents.instances[start.instance]
                 .claims
                 .iter()
                 .any(|(live_claim, _)| !ctx.nodes[live_claim.node].is_unclean());
             if is_frozen_by_quorum_loss && (start.kind == StepKind::Promote || !is_active) {
-                self.block_step(start.vertex, Verdict::Blocked(Reason::NoQuorum));
+                self.block_step(start.vertex, InstanceVerdict::Blocked(Reason::NoQuorum));
             }
             let bundle_feature = clone_info
                 .and_then(|clone_info| clone_info.bundle)
                 .map(|(name, _)| format!("what belongs to a Bundle ({name})"));
             if let Some(unsupported) = bundle_feature.or_else(|| resource_info.spec.unsupported_feature()) {
-                self.block_step(start.vertex, Verdict::Blocked(Reason::NotInThisVersion { what: unsupported }));
+                self.block_step(start.vertex, InstanceVerdict::Blocked(Reason::NotInThisVersion { what: unsupported }));
             }
         }
     }
@@ -230,9 +230,9 @@ impl StepGraphBuilder<'_, '_> {
                 let fence = self.ensure_vertex(kind, key, reason, false);
                 self.add_required_edge(fence, start);
             }
-            FenceMethod::Timeout => self.block_step(start, Verdict::Wait(Reason::NodeLost { node: id })),
+            FenceMethod::Timeout => self.block_step(start, InstanceVerdict::Wait(Reason::NodeLost { node: id })),
             FenceMethod::Impossible(obstacle) => {
-                self.block_step(start, Verdict::Blocked(obstacle.to_reason(node_info.id)));
+                self.block_step(start, InstanceVerdict::Blocked(obstacle.to_reason(node_info.id)));
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::order::order_with_context;
 use crate::pacemaker::names::{DisplayNames, InstanceDisplay};
 use crate::pacemaker::quirks::Quirks;
 use crate::pacemaker::sequence::{SequencedEntry, sequence_entries};
-use crate::place::assign::{Assignment, assign_with_context};
+use crate::place::assign::{ProposedAssignment, assign_with_context};
 use crate::place::context::PlanContext;
 use crate::place::fencing::nodes_to_fence;
 use crate::place::nodes::FenceMethod;
@@ -49,7 +49,7 @@ pub struct TransitionOutcome {
     #[serde(skip)]
     pub reasons: Vec<Option<Reason>>,
     #[serde(skip)]
-    pub assignment: Assignment,
+    pub assignment: ProposedAssignment,
 }
 
 /// The role of the only replica on a node, or the roles of several replicas.

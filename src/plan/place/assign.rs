@@ -1,6 +1,6 @@
 //! `assign`: where every instance belongs, in which role, which nodes to fence, and why.
 //!
-//! Input: spec and state. Output: an [`Assignment`]; its [`changes`](Assignment::changes) are what the leader proposes.
+//! Input: spec and state. Output: an [`ProposedAssignment`]; its [`changes`](ProposedAssignment::changes) are what the leader proposes.
 //!
 //! The steps, in order: index the input ([`PlanContext`]), choose nodes and roles ([`Placer`]), revoke placements with
 //! unmet requirements, convert indexes back to names, decide fencing, and give each instance a verdict.
@@ -8,7 +8,7 @@
 //! Invariant: an assignment that differs only in its reasons is no change, so an idle cluster writes nothing to the
 //! log.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::{LiveClaim, PlanContext};
 use crate::place::evictions::solve_placement;
@@ -17,12 +17,12 @@ use crate::place::order_edges::{OrderEdge, order_edges};
 use crate::place::placer::{PlacedInstance, Placer};
 use crate::place::requirements::{PlacedPredecessors, preconditions};
 use hafen_model::{InstanceId, NodeId, Reason, Role, Spec};
-use hafen_state::{AssignChange, AssignedPlacement, Assignment as CommittedPlacement, Phase, State};
+use hafen_state::{AssignChange, AssignedPlacement, Assignment, Phase, State};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The result of [`assign`]: the node and role of every instance, and the nodes to fence. It is not committed yet.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Assignment {
+pub struct ProposedAssignment {
     /// The node and role of each instance. None: the instance runs nowhere, and its entry in `verdicts` says why.
     pub placements: BTreeMap<InstanceId, Option<AssignedPlacement>>,
     /// Fencing attempts to start now.
@@ -30,26 +30,26 @@ pub struct Assignment {
     /// Suspect nodes that must be proven off before the plan can go on. The evidence need not come from a fencing
     /// attempt: a reboot or an elapsed watchdog counts too.
     pub awaited: BTreeSet<NodeId>,
-    pub verdicts: BTreeMap<InstanceId, Verdict>,
+    pub verdicts: BTreeMap<InstanceId, InstanceVerdict>,
 }
 
 /// Decides where every instance runs. The leader calls this.
-pub fn assign(spec: &Spec, state: &State) -> Assignment {
+pub fn assign(spec: &Spec, state: &State) -> ProposedAssignment {
     assign_with_context(&PlanContext::new(spec, state))
 }
 
 /// Like [`assign`], but takes a [`PlanContext`] that the caller has already built.
-pub fn assign_with_context(ctx: &PlanContext<'_>) -> Assignment {
+pub fn assign_with_context(ctx: &PlanContext<'_>) -> ProposedAssignment {
     let orderings = order_edges(ctx);
     let placer = solve_placement(ctx, &orderings, None);
     let placements = collect_placements(&placer, &orderings);
     let fence_decisions = decide_fencing(ctx, &placements);
     let awaited_nodes = awaited_nodes(ctx, &placements);
     let verdicts = collect_verdicts(&placer, &placements);
-    Assignment { placements, fence: fence_decisions, awaited: awaited_nodes, verdicts }
+    ProposedAssignment { placements, fence: fence_decisions, awaited: awaited_nodes, verdicts }
 }
 
-impl Assignment {
+impl ProposedAssignment {
     /// The differences from the committed assignment, for `Command::Assign`.
     pub fn changes(&self, state: &State) -> Vec<AssignChange> {
         let mut changes: Vec<AssignChange> = self
@@ -72,7 +72,7 @@ impl Assignment {
         for change in changes {
             match change.to {
                 Some(assigned) => {
-                    let committed = CommittedPlacement { to: assigned, index: state.index, since_ms: state.now_ms };
+                    let committed = Assignment { to: assigned, index: state.index, since_ms: state.now_ms };
                     state.assignment.insert(change.instance, committed);
                 }
                 None => {
@@ -159,7 +159,7 @@ fn role_of(ctx: &PlanContext<'_>, resource: ResourceIdx, instance: &PlacedInstan
 fn collect_verdicts(
     placer: &Placer<'_, '_>,
     placements: &BTreeMap<InstanceId, Option<AssignedPlacement>>,
-) -> BTreeMap<InstanceId, Verdict> {
+) -> BTreeMap<InstanceId, InstanceVerdict> {
     let ctx = placer.ctx;
     let mut verdicts = BTreeMap::new();
     for (unit, instances) in placer.placements.iter_enumerated() {
@@ -187,47 +187,47 @@ fn collect_verdicts(
         let lost_node_verdict = lost_claim_verdict(ctx, live_claim);
         let is_left_alone =
             ctx.state.is_unmanaged_under(ctx.spec, &live_claim.key.instance.resource, &live_claim.key.node);
-        let verdict = if is_left_alone { Verdict::Blocked(Reason::Unmanaged) } else { Verdict::Act };
+        let verdict = if is_left_alone { InstanceVerdict::Blocked(Reason::Unmanaged) } else { InstanceVerdict::Act };
         verdicts.insert(live_claim.key.instance.clone(), lost_node_verdict.unwrap_or(verdict));
     }
     verdicts
 }
 
-fn pinned_verdict(instance: &PlacedInstance) -> Verdict {
+fn pinned_verdict(instance: &PlacedInstance) -> InstanceVerdict {
     match &instance.reason {
-        reason @ Reason::NodeLost { .. } => Verdict::Wait(reason.clone()),
-        reason => Verdict::Blocked(reason.clone()),
+        reason @ Reason::NodeLost { .. } => InstanceVerdict::Wait(reason.clone()),
+        reason => InstanceVerdict::Blocked(reason.clone()),
     }
 }
 
-fn unplaced_verdict(reason: &Reason, claims: &[LiveClaim<'_>]) -> Verdict {
+fn unplaced_verdict(reason: &Reason, claims: &[LiveClaim<'_>]) -> InstanceVerdict {
     match reason {
-        Reason::Backoff { .. } | Reason::After { .. } => Verdict::Wait(reason.clone()),
-        Reason::NoNode { .. } | Reason::FailedBlocked { .. } => Verdict::Blocked(reason.clone()),
-        _ if claims.is_empty() => Verdict::Keep,
-        _ => Verdict::Act,
+        Reason::Backoff { .. } | Reason::After { .. } => InstanceVerdict::Wait(reason.clone()),
+        Reason::NoNode { .. } | Reason::FailedBlocked { .. } => InstanceVerdict::Blocked(reason.clone()),
+        _ if claims.is_empty() => InstanceVerdict::Keep,
+        _ => InstanceVerdict::Act,
     }
 }
 
-fn placed_verdict(ctx: &PlanContext<'_>, assigned: &AssignedPlacement, claims: &[LiveClaim<'_>]) -> Verdict {
+fn placed_verdict(ctx: &PlanContext<'_>, assigned: &AssignedPlacement, claims: &[LiveClaim<'_>]) -> InstanceVerdict {
     if let Some(lost_node_verdict) = claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim)) {
         return lost_node_verdict;
     }
-    let [live_claim] = claims else { return Verdict::Act };
+    let [live_claim] = claims else { return InstanceVerdict::Act };
     let claim = live_claim.claim;
     let has_assigned_role = (claim.role == Role::Promoted) == (assigned.role == Role::Promoted);
     let is_running_without_failure = claim.phase == Phase::Running && claim.failure.is_none();
     let resource = ctx.resource_indexes.get(&live_claim.key.instance.resource);
     let is_up_to_date = resource.is_none_or(|resource| ctx.has_current_definition(*resource, claim));
     if live_claim.key.node == assigned.node && has_assigned_role && is_running_without_failure && is_up_to_date {
-        Verdict::Keep
+        InstanceVerdict::Keep
     } else {
-        Verdict::Act
+        InstanceVerdict::Act
     }
 }
 
 /// The verdict for an instance whose claim is on an unclean node. None: the claim's node is clean.
-fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<Verdict> {
+fn lost_claim_verdict(ctx: &PlanContext<'_>, live_claim: &LiveClaim<'_>) -> Option<InstanceVerdict> {
     if !ctx.nodes[live_claim.node].is_unclean() {
         return None;
     }

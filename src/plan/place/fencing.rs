@@ -13,7 +13,7 @@
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
 
-use crate::Verdict;
+use crate::InstanceVerdict;
 use crate::index::{IndexVec, NodeIdx, ResourceIdx};
 use crate::place::context::PlanContext;
 use crate::place::nodes::{FenceMethod, NodeAvailability, NodeInfo, is_watchdog};
@@ -325,30 +325,30 @@ fn tested_level(ctx: &PlanContext<'_>, node: &NodeId) -> Option<usize> {
 }
 
 /// The verdict for instances on an unclean node.
-pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
+pub fn unclean_node_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
     let node_info = &ctx.nodes[node];
     match &node_info.fence_method {
         FenceMethod::Device => fencing_verdict(ctx, node),
-        FenceMethod::Timeout => Verdict::Wait(Reason::NodeLost { node: node_info.id.clone() }),
-        FenceMethod::Impossible(obstacle) => Verdict::Blocked(obstacle.to_reason(node_info.id)),
+        FenceMethod::Timeout => InstanceVerdict::Wait(Reason::NodeLost { node: node_info.id.clone() }),
+        FenceMethod::Impossible(obstacle) => InstanceVerdict::Blocked(obstacle.to_reason(node_info.id)),
     }
 }
 
 /// The verdict for instances on a node that is to be fenced.
-fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> Verdict {
+fn fencing_verdict(ctx: &PlanContext<'_>, node: NodeIdx) -> InstanceVerdict {
     let node_info = &ctx.nodes[node];
     let last_attempt = attempts_against(ctx, node).next_back();
     let node = node_info.id.clone();
     if last_attempt.is_none()
         && let Some(reason) = shared_devices_reason(ctx, node_info.id)
     {
-        return Verdict::Blocked(Reason::FencingFailed { node, why: reason });
+        return InstanceVerdict::Blocked(Reason::FencingFailed { node, why: reason });
     }
     match last_attempt.and_then(|last_attempt| last_attempt.outcome.as_ref()) {
         Some(FenceOutcome::Failed(reason) | FenceOutcome::Unknown(reason)) => {
-            Verdict::Blocked(Reason::FencingFailed { node, why: reason.clone() })
+            InstanceVerdict::Blocked(Reason::FencingFailed { node, why: reason.clone() })
         }
-        Some(FenceOutcome::Off) | None => Verdict::Wait(Reason::Fencing { node }),
+        Some(FenceOutcome::Off) | None => InstanceVerdict::Wait(Reason::Fencing { node }),
     }
 }
 

@@ -5,7 +5,7 @@ use hafen_model::{MonitorResult, Spec};
 use hafen_state::{Probe, ProbeKey, State};
 
 /// Adds a "not installed" probe on every node for each resource that hafen cannot run.
-pub fn mark_not_runnable(spec: &Spec, state: &mut State) {
+pub fn mark_unsupported_resources(spec: &Spec, state: &mut State) {
     let mut probes = Vec::new();
     for resource_info in
         PlanContext::new(spec, state).resources.iter().filter(|resource_info| !resource_info.is_runnable)

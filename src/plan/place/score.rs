@@ -13,7 +13,7 @@ use crate::pacemaker::quirks::Quirk;
 use crate::place::context::PlanContext;
 use crate::place::nodes::UnavailableReason;
 use hafen_model::{Discovery, DiskId, Role, Score, Strength};
-use hafen_state::{BehindReason, BusyDisk, Override, OverrideKind, UnusableReason};
+use hafen_state::{BehindReason, BusyDisk, DiskUnusableReason, Override, OverrideKind};
 use std::fmt;
 
 /// The cause of one contribution to a node score or a promotion score.
@@ -40,7 +40,7 @@ pub enum ScoreSource<'a> {
     Diverged,
     DiskBusy(BusyDisk<'a>),
     /// The node's disk replica of this guest disk cannot be used, for the given reason.
-    DiskReplicaUnusable(&'a DiskId, UnusableReason),
+    DiskReplicaUnusable(&'a DiskId, DiskUnusableReason),
     /// The promotion score that hafen computes itself for a replica with current data, where no agent sets one.
     BuiltinPromotionScore,
     Capacity,

@@ -57,7 +57,7 @@ fn capacity_is_freed_only_after_the_lost_node_is_proven_off() {
     let mut w = cluster(&[("large", 6), ("a", 4), ("b", 4)]);
     w.add_running(&["large@n1", "a@n2", "b@n3"]).suspect("n1");
     assert_eq!(w.placement_text(), "a@n2 b@n3");
-    assert!(matches!(verdict(&w, "large"), Verdict::Wait(_)), "{:?}", verdict(&w, "large"));
+    assert!(matches!(verdict(&w, "large"), InstanceVerdict::Wait(_)), "{:?}", verdict(&w, "large"));
     w.state.claims.remove(&claim_key("large@n1"));
     w.state.nodes.get_mut("n1").unwrap().membership = Membership::Fenced;
     assert_eq!(w.placement_text(), "a@n3 b@n3 large@n2");

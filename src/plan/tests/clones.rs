@@ -217,10 +217,13 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     w.state.feature_level = 2;
     commit_definition(&mut w);
     assert_eq!(w.steps_text(), "Promote db:0@n1");
-    assert_eq!(w.graph().to_announce(&"n2".into()), []);
-    let to_announce = w.graph().to_announce(&"n1".into());
+    assert_eq!(w.graph().pending_announcements(&"n2".into()), []);
+    let pending_announcements = w.graph().pending_announcements(&"n1".into());
     let planned = vec![(ActionKind::Promote, claim_key("db:0@n1"))];
-    assert_eq!((to_announce[0].operation, &to_announce[0].planned), (ActionKind::Promote, &planned));
+    assert_eq!(
+        (pending_announcements[0].operation, &pending_announcements[0].planned),
+        (ActionKind::Promote, &planned)
+    );
     let mut notice = Notice {
         resource: "db".into(),
         operation: ActionKind::Promote,
@@ -231,7 +234,7 @@ fn with_notify_a_step_waits_until_every_instance_was_notified() {
     };
     w.state.notices.insert(Epoch(9), notice.clone());
     assert_eq!(w.steps_text(), "Promote db:0@n1, !Notify db:1@n2");
-    assert_eq!(w.graph().to_announce(&"n1".into()), []);
+    assert_eq!(w.graph().pending_announcements(&"n1".into()), []);
     (notice.stage, notice.awaited_answers) = (NoticeStage::Doing, Default::default());
     w.state.notices.insert(Epoch(9), notice);
     assert_eq!(w.steps_text(), "!Promote db:0@n1");
@@ -255,8 +258,9 @@ fn a_start_and_a_promotion_wait_for_whichever_was_announced_first() {
         let definition = hafen_state::query::definition_of(&w.spec, &"db".into()).unwrap();
         w.state.current_definitions.insert("db".into(), Digest::default());
         w.state.definitions.insert(Digest::default(), definition.into());
-        let nobody_announces =
-            |w: &TestCluster| ["n1", "n2"].iter().all(|node| w.graph().to_announce(&(*node).into()).is_empty());
+        let nobody_announces = |w: &TestCluster| {
+            ["n1", "n2"].iter().all(|node| w.graph().pending_announcements(&(*node).into()).is_empty())
+        };
         assert!(!nobody_announces(&w));
 
         let notice = Notice {

@@ -12,7 +12,7 @@ fn a_primitive_that_runs_twice_stops_by_policy() {
     assert_eq!(w.steps_text(), "!Stop a@n1");
     w.resource_mut("a").multiple_active = MultipleActive::Block;
     assert_eq!(w.steps_text(), "");
-    assert_eq!(verdict(&w, "a"), Verdict::Blocked(Reason::MultipleActive));
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::MultipleActive));
     w.resource_mut("a").multiple_active = MultipleActive::StopOnly;
     assert_eq!(w.steps_text(), "!Stop a@n1, !Stop a@n2");
 }

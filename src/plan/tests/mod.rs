@@ -15,7 +15,7 @@ mod recovery;
 mod target_checks;
 
 use super::testing::{Planning, TestCluster, claim_key, format_step, instance_id};
-use super::{StepKind, Verdict};
+use super::{InstanceVerdict, StepKind};
 use hafen_model::*;
 use hafen_state::{FailureKind, FenceOutcome, Membership, OverrideKind, OverrideScope, Phase};
 
@@ -27,6 +27,6 @@ fn three_nodes() -> TestCluster {
     TestCluster::new(&["n1", "n2", "n3"])
 }
 
-fn verdict(world: &TestCluster, instance: &str) -> Verdict {
-    world.graph().verdicts().get(&instance_id(instance)).cloned().unwrap_or(Verdict::Keep)
+fn verdict(world: &TestCluster, instance: &str) -> InstanceVerdict {
+    world.graph().verdicts().get(&instance_id(instance)).cloned().unwrap_or(InstanceVerdict::Keep)
 }

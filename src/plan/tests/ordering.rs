@@ -8,7 +8,7 @@ fn a_start_under_way_is_still_in_the_graph() {
     w.add_resources(&["a", "b"]).add_order("a", "b");
     w.commit().add_claim("a@n1", Phase::Starting, Role::Started);
     assert_eq!(w.steps_text(), "!Start a@n1, Start b@n2");
-    assert_eq!(verdict(&w, "b"), Verdict::Wait(Reason::After { instance: instance_id("a"), role: None }));
+    assert_eq!(verdict(&w, "b"), InstanceVerdict::Wait(Reason::After { instance: instance_id("a"), role: None }));
 }
 
 #[test]
@@ -64,8 +64,8 @@ fn a_resource_is_not_placed_if_its_requirement_is_unplaced() {
     w.add_location("a", "n1", Strength::Forbidden, 0);
     w.add_location("a", "n2", Strength::Forbidden, 0);
     assert_eq!(w.placement_text(), "");
-    assert!(matches!(w.assign().verdicts[&instance_id("a")], Verdict::Blocked(Reason::NoNode { .. })));
-    assert!(matches!(w.assign().verdicts[&instance_id("b")], Verdict::Wait(Reason::After { .. })));
+    assert!(matches!(w.assign().verdicts[&instance_id("a")], InstanceVerdict::Blocked(Reason::NoNode { .. })));
+    assert!(matches!(w.assign().verdicts[&instance_id("b")], InstanceVerdict::Wait(Reason::After { .. })));
 }
 
 #[test]

@@ -199,7 +199,7 @@ fn a_live_cluster_neither_probes_nor_starts_unsupported_resources() {
     };
     assert!(is_probed("vm") && !is_probed("app"));
     let verdict = verdict(&w, "app");
-    assert!(matches!(verdict, Verdict::Blocked(Reason::NotInThisVersion { .. })), "{verdict:?}");
+    assert!(matches!(verdict, InstanceVerdict::Blocked(Reason::NotInThisVersion { .. })), "{verdict:?}");
 }
 
 /// Every pair of constraints with the same meaning gives the same plan.

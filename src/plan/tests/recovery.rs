@@ -8,7 +8,7 @@ fn an_idle_cluster_changes_nothing() {
     w.add_resources(&["a", "b"]).add_running(&["a@n1", "b@n2"]);
     assert!(w.assign().changes(&w.state).is_empty());
     assert_eq!(w.steps_text(), "");
-    assert_eq!(verdict(&w, "a"), Verdict::Keep);
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Keep);
 }
 
 #[test]
@@ -32,7 +32,7 @@ fn a_start_waits_for_the_probe_of_every_node() {
     let mut w = two_nodes();
     w.add_resources(&["a"]).remove_probe("a", "n2");
     assert_eq!(w.steps_text(), "!Probe a@n2, Start a@n1");
-    assert_eq!(verdict(&w, "a"), Verdict::Wait(Reason::NotProbed { node: "n2".into() }));
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Wait(Reason::NotProbed { node: "n2".into() }));
     w.state.nodes.get_mut("n2").unwrap().membership = Membership::Left;
     assert_eq!(w.steps_text(), "!Start a@n1");
 }
@@ -74,7 +74,7 @@ fn a_lost_node_is_fenced_before_its_resource_starts_elsewhere() {
     let fence = w.assign().fence;
     assert_eq!((fence.len(), &fence[0].node, &fence[0].executor), (1, &"n1".into(), &"n2".into()));
     assert_eq!(w.steps_text(), "Start a@n2, Fence n1");
-    assert_eq!(verdict(&w, "a"), Verdict::Wait(Reason::Fencing { node: "n1".into() }));
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Wait(Reason::Fencing { node: "n1".into() }));
     assert_eq!(w.run_plan(), "Fence n1, Start a@n2");
 }
 
@@ -100,8 +100,8 @@ fn without_fencing_a_lost_nodes_resources_stay_blocked() {
     w.spec.cluster.fencing.enabled = false;
     assert_eq!(w.placement_text(), "a@n1");
     assert!(w.assign().fence.is_empty());
-    assert!(matches!(w.assign().verdicts[&instance_id("a")], Verdict::Blocked(Reason::NotProvenOff { .. })));
-    assert!(matches!(verdict(&w, "a"), Verdict::Blocked(Reason::NotProvenOff { .. })));
+    assert!(matches!(w.assign().verdicts[&instance_id("a")], InstanceVerdict::Blocked(Reason::NotProvenOff { .. })));
+    assert!(matches!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::NotProvenOff { .. })));
     assert_eq!(w.steps_text(), "");
 }
 
@@ -146,7 +146,7 @@ fn a_failed_fencing_shows_in_the_verdict() {
     let now_ms = w.state.now_ms;
     let first = w.add_fence_attempt("n1", 0, "n2");
     (first.outcome, first.ended_ms) = (Some(FenceOutcome::Failed("no answer".into())), now_ms);
-    assert!(matches!(verdict(&w, "a"), Verdict::Blocked(Reason::FencingFailed { .. })));
+    assert!(matches!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::FencingFailed { .. })));
     assert_eq!(w.state.next_expiry_ms(), Some(now_ms + 10_000), "the next round needs the time to advance");
     w.state.now_ms += 10_000;
     assert_eq!(w.assign().fence.len(), 1);
@@ -191,7 +191,7 @@ fn a_failed_stop_that_cannot_be_fenced_blocks() {
     w.add_resources(&["a"]).add_running(&["a@n1"]).add_failure("a@n1", FailureKind::Failed).blocked = true;
     assert_eq!(w.steps_text(), "");
     assert_eq!(w.placement_text(), "a@n1");
-    assert!(matches!(verdict(&w, "a"), Verdict::Blocked(Reason::FailedBlocked { .. })));
+    assert!(matches!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::FailedBlocked { .. })));
 }
 
 #[test]
@@ -229,7 +229,7 @@ fn a_failed_start_goes_elsewhere_and_comes_back_after_a_pause() {
         (record.start_failed, record.retry_ms) = (true, later);
     }
     assert_eq!(w.placement_text(), "");
-    assert!(matches!(w.assign().verdicts[&instance_id("a")], Verdict::Wait(Reason::Backoff { .. })));
+    assert!(matches!(w.assign().verdicts[&instance_id("a")], InstanceVerdict::Wait(Reason::Backoff { .. })));
     w.state.now_ms = later;
     assert_eq!(w.steps_text(), "!Start a@n1");
     w.state.history.remove(&claim_key("a@n2"));
@@ -306,7 +306,7 @@ fn unmanaged_resources_are_left_alone_but_counted() {
     w.add_failure("a@n1", FailureKind::Died);
     w.resource_mut("a").managed = false;
     assert_eq!(w.steps_text(), "!Start b@n1");
-    assert_eq!(verdict(&w, "a"), Verdict::Blocked(Reason::Unmanaged));
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::Unmanaged));
 }
 
 #[test]
@@ -395,7 +395,7 @@ fn a_watchdog_needs_no_attempt() {
     assert_eq!(w.placement_text(), "a@n2");
     assert!(w.assign().fence.is_empty());
     assert_eq!(w.steps_text(), "Start a@n2");
-    assert_eq!(verdict(&w, "a"), Verdict::Wait(Reason::NodeLost { node: "n1".into() }));
+    assert_eq!(verdict(&w, "a"), InstanceVerdict::Wait(Reason::NodeLost { node: "n1".into() }));
 }
 
 #[test]
@@ -411,7 +411,7 @@ fn a_failed_stop_on_the_only_node_waits_for_an_operator() {
     w.add_resources(&["a"]).add_running(&["a@n1"]).add_failure("a@n1", FailureKind::TimedOut).fence = true;
     assert!(w.assign().fence.is_empty());
     assert_eq!(w.steps_text(), "");
-    assert!(matches!(verdict(&w, "a"), Verdict::Blocked(Reason::FailedBlocked { .. })));
+    assert!(matches!(verdict(&w, "a"), InstanceVerdict::Blocked(Reason::FailedBlocked { .. })));
 }
 
 #[test]

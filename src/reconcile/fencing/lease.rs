@@ -26,7 +26,7 @@ use crate::output::Output;
 use crate::probes::ProbeTracker;
 use crate::problems::LocalProblem;
 use crate::proposals::ProposalTag;
-use crate::{Effect, WatchdogError};
+use crate::{Effect, WatchdogFailure};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{DeviceId, LeaseTiming, QuorumLoss, WatchdogInfo};
 use hafen_state::{Claim, Command, Membership, NodeState, WatchdogReport};
@@ -149,9 +149,14 @@ impl Lease {
 
     /// Handles the result of arming the watchdog. If nothing was being armed, an error says why the watchdog could not
     /// be closed.
-    pub fn on_watchdog_armed(&mut self, result: Result<WatchdogInfo, WatchdogError>, now: Duration, out: &mut Output) {
+    pub fn on_watchdog_armed(
+        &mut self,
+        result: Result<WatchdogInfo, WatchdogFailure>,
+        now: Duration,
+        out: &mut Output,
+    ) {
         let WatchdogState::Arming { path, timeout } = self.watchdog.clone() else {
-            if let Err(WatchdogError(reason)) = result {
+            if let Err(WatchdogFailure(reason)) = result {
                 out.log(&reason);
                 self.disarm_error = Some(reason);
             }
@@ -159,7 +164,7 @@ impl Lease {
         };
         let device_info = match result {
             Ok(device_info) => device_info,
-            Err(WatchdogError(reason)) => {
+            Err(WatchdogFailure(reason)) => {
                 self.log_arm_error(&reason, out);
                 self.watchdog = WatchdogState::Failed { reason, failed_at: now };
                 return;

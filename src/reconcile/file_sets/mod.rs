@@ -23,7 +23,7 @@ use crate::proposals::{ProposalTag, Proposals};
 use hafen_files::{FileJobResult, Job, JobKind, ServiceActivity};
 use hafen_model::{Epoch, FileSet, FileSetId, FileStatus, LogIndex, OnChange, ResourceId, ServicePlacements, Spec};
 use hafen_plan::StepKind;
-use hafen_state::{Command, FileReportRecord, InvalidatedBy, NodeFileReport};
+use hafen_state::{Command, FileReportInvalidation, FileReportRecord, NodeFileReport};
 use jobs::{FinishedJob, JobInputs, StartedJob};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -355,11 +355,11 @@ fn has_operation_under_way(cx: &Context, id: &FileSetId, ops: &ClaimOps, proposa
 /// What the next job of a file set must do. `valid_job` is the last job, if its result still counts.
 fn job_kind(report_record: Option<&FileReportRecord>, valid_job: Option<&FinishedJob>, inputs: &JobInputs) -> JobKind {
     let invalidated_by = report_record.and_then(|report_record| report_record.invalidated_by);
-    if matches!(invalidated_by, Some(InvalidatedBy::Abandoned)) {
+    if matches!(invalidated_by, Some(FileReportInvalidation::Abandoned)) {
         return JobKind::Abandon;
     }
     match valid_job {
-        None if matches!(invalidated_by, Some(InvalidatedBy::Cleanup)) => JobKind::Cleanup,
+        None if matches!(invalidated_by, Some(FileReportInvalidation::Cleanup)) => JobKind::Cleanup,
         Some(job) if job.result.status == FileStatus::OnTrial && job.started.inputs == *inputs => JobKind::EndTrial,
         Some(_) | None => JobKind::Reconcile,
     }

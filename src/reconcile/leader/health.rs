@@ -7,13 +7,13 @@
 
 use crate::context::Context;
 use hafen_model::{InstanceId, Reason, ResourceId};
-use hafen_plan::{self as plan, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict};
 use std::collections::BTreeMap;
 
 /// The results of the last plan that decide whether the cluster is healthy.
 pub(super) struct ClusterHealth<'a> {
     /// The verdicts about instances that do not run as they should.
-    pub plan_verdicts: &'a BTreeMap<InstanceId, Verdict>,
+    pub plan_verdicts: &'a BTreeMap<InstanceId, InstanceVerdict>,
     /// Whether the plan changes nothing about where services run.
     pub is_plan_idle: bool,
 }
@@ -68,11 +68,11 @@ impl ClusterHealth<'_> {
 
 /// Describes the problem in the planner's verdict about an instance. Returns `None` if there is none, or if a commit
 /// cannot have caused it.
-fn verdict_problem(verdict: &Verdict) -> Option<String> {
+fn verdict_problem(verdict: &InstanceVerdict) -> Option<String> {
     match verdict {
-        Verdict::Keep => None,
-        Verdict::Act => Some("something is still to be done".into()),
-        Verdict::Wait(reason) | Verdict::Blocked(reason) => match reason {
+        InstanceVerdict::Keep => None,
+        InstanceVerdict::Act => Some("something is still to be done".into()),
+        InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason) => match reason {
             Reason::Unmanaged
             | Reason::NodeLost { .. }
             | Reason::Fencing { .. }

@@ -19,7 +19,7 @@ use clock::AgreedClock;
 use commit_status::StatusSender;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{BootId, Incarnation, InstanceId, LogIndex, NodeId, Spec};
-use hafen_plan::{self as plan, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::{Command, Membership, SEEN_INDEX_LEVEL, State};
 use health::ClusterHealth;
 use membership::RevertedBoots;
@@ -46,7 +46,7 @@ pub fn desired_voters(state: &State) -> BTreeSet<NodeId> {
 pub(crate) struct LeaderDuties {
     last_plan_inputs: Option<PlanInputs>,
     /// The last plan's verdicts about instances that do not run as they should.
-    verdicts: BTreeMap<InstanceId, Verdict>,
+    verdicts: BTreeMap<InstanceId, InstanceVerdict>,
     clock: AgreedClock,
     failure_detector: FailureDetector,
     peer_leases: PeerLeases,

@@ -2,7 +2,7 @@
 
 use super::clocks::TIMEDATECTL_HINT;
 use super::*;
-use crate::{ContactSnapshot, Effect, Event, Node, PeerContact, ProposalId, ReconcilerConfig};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ProposalId, ReconcilerConfig};
 use hafen_model::{Incarnation, LogIndex};
 use hafen_state::port::{Applied, Leadership};
 use hafen_state::{AdmittedNode, Entry, FEATURE_LEVEL, JoinInfo, Membership, State};
@@ -142,7 +142,7 @@ impl ThreeNodeCluster {
         }
     }
 
-    fn step(&mut self, node: usize, events: Vec<Event>) {
+    fn step(&mut self, node: usize, events: Vec<NodeEvent>) {
         let (now, wall) = (self.now(), self.wall_ms(node));
         let effects = self.nodes[node].step_all(now, wall, events);
         for effect in effects {
@@ -165,9 +165,9 @@ impl ThreeNodeCluster {
     }
 
     fn deliver_answer(&mut self, node: usize, id: ProposalId, result: Result<Applied, ProposeError>) {
-        let mut events = vec![Event::ProposalAnswered { id, result }];
+        let mut events = vec![NodeEvent::ProposalAnswered { id, result }];
         if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
-            events.insert(0, Event::Committed(Arc::new(self.state.clone())));
+            events.insert(0, NodeEvent::Committed(Arc::new(self.state.clone())));
         }
         self.step(node, events);
     }
@@ -178,12 +178,12 @@ impl ThreeNodeCluster {
             for node in 0..3 {
                 let (contacts, progress) = self.heartbeat_snapshots(node);
                 let mut events = vec![
-                    Event::Leadership(self.leadership(node)),
-                    Event::LogProgress(progress),
-                    Event::Contacts(contacts),
+                    NodeEvent::Leadership(self.leadership(node)),
+                    NodeEvent::LogProgress(progress),
+                    NodeEvent::Contacts(contacts),
                 ];
                 if matches!(self.tcp[node], TcpCondition::Open | TcpCondition::OutboundLost) {
-                    events.insert(0, Event::Committed(Arc::new(self.state.clone())));
+                    events.insert(0, NodeEvent::Committed(Arc::new(self.state.clone())));
                 }
                 self.step(node, events);
             }
@@ -282,7 +282,8 @@ fn node_whose_proposals_reach_no_leader_is_lost() {
     let mut cluster = ThreeNodeCluster::new([0; 3]);
     cluster.tcp[1] = TcpCondition::OutboundLost;
     for second in 0..20 {
-        let no_leader_answer = Event::ProposalAnswered { id: ProposalId(1_000), result: Err(ProposeError::NoLeader) };
+        let no_leader_answer =
+            NodeEvent::ProposalAnswered { id: ProposalId(1_000), result: Err(ProposeError::NoLeader) };
         cluster.step(1, vec![no_leader_answer]);
         cluster.advance(1);
         if second == 9 {

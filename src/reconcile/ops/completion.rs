@@ -170,7 +170,7 @@ impl ClaimOps {
         let is_probe_before_stop = claim.phase == Phase::Stopping;
         if is_probe_before_stop && !outcome.monitor_result().proves_stopped() {
             self.start_without_commit(cx, key, claim, ActionKind::Stop, out);
-        } else if is_probe_before_stop && claim.never_arrived() {
+        } else if is_probe_before_stop && claim.migration_never_arrived() {
             self.queue_report(finished_op, release_command(cx, key, claim));
         } else {
             self.queue_report(finished_op, finished_op.report_command(cx));
@@ -206,7 +206,7 @@ impl FinishedOp<'_> {
 
     /// Whether the cluster waits for this monitor, so that its result must be reported even if it is a success.
     fn is_awaited_monitor(&self, cx: &Context) -> bool {
-        let awaited_since = [cx.state.unsettled_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
+        let awaited_since = [cx.state.oldest_sync_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
         awaited_since.into_iter().flatten().any(|since| since <= self.op.began_index)
     }
 

@@ -13,7 +13,7 @@ use hafen_state::{Announcement, Command, NoticeProgress};
 
 /// Proposes a notice for each clone operation of this node that is ready but not yet announced.
 pub(super) fn announce_operations(cx: &Context, out: &mut Output) {
-    for unannounced in cx.graph.to_announce(cx.node()) {
+    for unannounced in cx.graph.pending_announcements(cx.node()) {
         // A node that is leaving starts nothing.
         if unannounced.operation == ActionKind::Start && cx.is_leaving() {
             continue;

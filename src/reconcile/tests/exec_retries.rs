@@ -41,7 +41,7 @@ impl NodeFixture {
         let config = ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 };
         let mut fixture = Self { state, node: Node::new(config, now), now, running_ops: Vec::new(), last_revision: 0 };
         let leadership = Leadership { leader: Some("n2".into()), ..Leadership::default() };
-        fixture.node.step(now, 0, Event::Leadership(leadership));
+        fixture.node.step(now, 0, NodeEvent::Leadership(leadership));
         let (node, start) = ("n1".into(), incarnation("n1"));
         fixture.commit(Command::LeaderStart { node, incarnation: start, term: 1 });
         fixture.push(&world);
@@ -92,7 +92,7 @@ impl NodeFixture {
         self.commit(Command::Assign { leader: incarnation("n1"), changes });
     }
 
-    pub fn step(&mut self, event: Event) {
+    pub fn step(&mut self, event: NodeEvent) {
         let effects = self.node.step(self.now, 0, event);
         for effect in effects {
             match effect {
@@ -100,8 +100,8 @@ impl NodeFixture {
                     let index = LogIndex(self.state.index.0 + 1);
                     let (answers, _) = self.state.apply(index, &Entry { at_ms: 0, commands });
                     let state = std::sync::Arc::new(self.state.clone());
-                    self.step(Event::Committed(state));
-                    self.step(Event::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
+                    self.step(NodeEvent::Committed(state));
+                    self.step(NodeEvent::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
                 }
                 Effect::RunAgent { op, request } => self.running_ops.push((op, request)),
                 _ => {}
@@ -110,7 +110,7 @@ impl NodeFixture {
     }
 
     pub fn sync_state(&mut self) {
-        self.step(Event::Committed(std::sync::Arc::new(self.state.clone())));
+        self.step(NodeEvent::Committed(std::sync::Arc::new(self.state.clone())));
     }
 
     /// Lets this much time pass. Each operation ends at once, with the status that `status` gives.
@@ -120,10 +120,10 @@ impl NodeFixture {
             for (op, request) in std::mem::take(&mut self.running_ops) {
                 let (output, duration) = ("words".to_owned(), Duration::from_millis(1));
                 let outcome = AgentOutcome { status: status(&request), output, duration };
-                self.step(Event::OpFinished { op, outcome });
+                self.step(NodeEvent::OpFinished { op, outcome });
             }
             self.now += Duration::from_millis(500);
-            self.step(Event::Tick);
+            self.step(NodeEvent::Tick);
         }
     }
 

@@ -54,8 +54,8 @@ impl IsolationFixture {
         let mut fixture =
             Self { node, state: state.clone(), now: START, hears_peers: false, running_ops, open_proposals, commands };
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
-        fixture.step(Event::Leadership(Leadership { voters, ..Leadership::default() }));
-        fixture.step(Event::Committed(Arc::new(state)));
+        fixture.step(NodeEvent::Leadership(Leadership { voters, ..Leadership::default() }));
+        fixture.step(NodeEvent::Committed(Arc::new(state)));
         fixture
     }
 
@@ -70,10 +70,10 @@ impl IsolationFixture {
 
     fn elect_leader(&mut self) {
         let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
-        self.step(Event::Leadership(Leadership { voters, leader: Some("n2".into()), ..Leadership::default() }));
+        self.step(NodeEvent::Leadership(Leadership { voters, leader: Some("n2".into()), ..Leadership::default() }));
     }
 
-    fn step(&mut self, event: Event) {
+    fn step(&mut self, event: NodeEvent) {
         for effect in self.node.step(self.now, 0, event) {
             match effect {
                 Effect::RunAgent { op, request } => self.running_ops.push((op, request.kind)),
@@ -100,7 +100,7 @@ impl IsolationFixture {
                 )
             };
             let peers = ["n2", "n3"].into_iter().filter(|_| self.hears_peers).map(contact).collect();
-            self.step(Event::Contacts(ContactSnapshot { last_sent_seq: sent, peers }));
+            self.step(NodeEvent::Contacts(ContactSnapshot { last_sent_seq: sent, peers }));
         }
     }
 
@@ -126,7 +126,7 @@ impl IsolationFixture {
         assert_eq!(running_kind, kind);
         self.running_ops.clear();
         let output = String::new();
-        self.step(Event::OpFinished {
+        self.step(NodeEvent::OpFinished {
             op,
             outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO },
         });
@@ -134,7 +134,7 @@ impl IsolationFixture {
 
     /// The service dies, and the monitor finds out.
     fn kill_service(&mut self) {
-        self.step(Event::ProcessDied { instance: claim_key("log@n1").instance });
+        self.step(NodeEvent::ProcessDied { instance: claim_key("log@n1").instance });
         self.advance(5_000);
         self.finish_op(ActionKind::Monitor, 7);
     }
@@ -145,7 +145,7 @@ impl IsolationFixture {
         for definition in self.state.definitions.values_mut() {
             Arc::make_mut(definition).resource.quorum_loss = QuorumLoss::Stop;
         }
-        self.step(Event::Committed(Arc::new(self.state.clone())));
+        self.step(NodeEvent::Committed(Arc::new(self.state.clone())));
     }
 
     fn running_kinds(&self) -> Vec<ActionKind> {
@@ -236,7 +236,8 @@ fn lost_answer_does_not_reload_a_service_stopped_without_quorum() {
     fixture.finish_op(ActionKind::Probe, 7);
     fixture.regain_quorum();
     for id in std::mem::take(&mut fixture.open_proposals) {
-        fixture.step(Event::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
+        fixture
+            .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
     fixture.advance(3_000);
     assert_eq!(fixture.running_kinds(), [], "it is settled first");
@@ -262,7 +263,7 @@ fn dependent_does_not_start_while_an_isolated_stop_still_runs() {
     fixture.regain_quorum();
     fixture.state.index = LogIndex(fixture.state.index.0 + 1);
     fixture.state.claims.insert(claim_key("web@n1"), web.expect("it was claimed"));
-    fixture.step(Event::Committed(Arc::new(fixture.state.clone())));
+    fixture.step(NodeEvent::Committed(Arc::new(fixture.state.clone())));
     fixture.advance(1_000);
     assert_eq!(fixture.running_kinds(), [ActionKind::Stop]);
 }
@@ -329,7 +330,8 @@ fn start_with_a_lost_report_is_not_reported_as_never_run() {
     fixture.finish_op_with_status(ActionKind::Stop, ExecStatus::NotRun);
     fixture.regain_quorum();
     for id in std::mem::take(&mut fixture.open_proposals) {
-        fixture.step(Event::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
+        fixture
+            .step(NodeEvent::ProposalAnswered { id, result: Err(ProposeError::Unknown("the answer was lost".into())) });
     }
     fixture.commands.clear();
     for _ in 0..300 {

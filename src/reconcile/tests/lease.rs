@@ -131,7 +131,7 @@ impl LeaseLog {
             ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts: join_facts(), cores: 2 };
         let mut driver =
             NodeDriver { node: Node::new(config, at_ms(0)), now: 0, effects: Vec::new(), open_proposals: Vec::new() };
-        driver.step(0, Event::Committed(Arc::new(self.0.clone())));
+        driver.step(0, NodeEvent::Committed(Arc::new(self.0.clone())));
         driver.set_leader("n1", 1);
         driver
     }
@@ -146,7 +146,7 @@ struct NodeDriver {
 }
 
 impl NodeDriver {
-    fn step(&mut self, at: u64, event: Event) {
+    fn step(&mut self, at: u64, event: NodeEvent) {
         self.now = at;
         for effect in self.node.step(at_ms(at), 0, event) {
             if let Effect::Propose { id, .. } = &effect {
@@ -164,18 +164,18 @@ impl NodeDriver {
             voters: ["n1", "n2", "n3"].map(NodeId::new).into(),
             ..Leadership::default()
         };
-        self.step(self.now, Event::Leadership(leadership));
+        self.step(self.now, NodeEvent::Leadership(leadership));
     }
 
     /// The node gets its first acknowledgement and arms its watchdog.
     fn with_armed_watchdog(mut self) -> Self {
-        self.step(0, Event::LeaseRenewed { sent_at: at_ms(0) });
+        self.step(0, NodeEvent::LeaseRenewed { sent_at: at_ms(0) });
         assert!(
             self.take_effects()
                 .iter()
                 .any(|effect| matches!(effect, Effect::ArmWatchdog { timeout, .. } if timeout.as_secs() == 3))
         );
-        self.step(0, Event::WatchdogArmed(Ok(watchdog_facts())));
+        self.step(0, NodeEvent::WatchdogArmed(Ok(watchdog_facts())));
         self
     }
 
@@ -189,7 +189,7 @@ impl NodeDriver {
         };
         self.step(
             at,
-            Event::Contacts(ContactSnapshot { last_sent_seq: at, peers: peers.iter().map(contact).collect() }),
+            NodeEvent::Contacts(ContactSnapshot { last_sent_seq: at, peers: peers.iter().map(contact).collect() }),
         );
     }
 
@@ -220,7 +220,7 @@ impl NodeDriver {
             output: String::new(),
             duration: Duration::from_millis(5),
         };
-        self.step(at, Event::OpFinished { op, outcome });
+        self.step(at, NodeEvent::OpFinished { op, outcome });
     }
 
     fn watchdog_waits_ms(&mut self) -> Vec<u64> {
@@ -240,7 +240,7 @@ impl NodeDriver {
         let heard = heard.iter().map(|name| (NodeId::new(*name), (incarnation(name), started_ms))).collect();
         self.step(
             self.now.max(started_ms),
-            Event::LeadershipConfirmed { term: 1, started_at: at_ms(started_ms), heartbeats: heard },
+            NodeEvent::LeadershipConfirmed { term: 1, started_at: at_ms(started_ms), heartbeats: heard },
         );
         let acks = self.effects.iter().rev().find_map(|effect| match effect {
             Effect::AcknowledgeHeartbeats { acks } => Some(acks.keys().map(ToString::to_string).collect()),
@@ -254,7 +254,7 @@ impl NodeDriver {
         for id in std::mem::take(&mut self.open_proposals) {
             self.step(
                 self.now,
-                Event::ProposalAnswered { id, result: Ok(Applied { index: LogIndex(0), answers: Vec::new() }) },
+                NodeEvent::ProposalAnswered { id, result: Ok(Applied { index: LogIndex(0), answers: Vec::new() }) },
             );
         }
     }
@@ -297,7 +297,7 @@ fn watchdog_fires_if_a_service_is_not_stopped_in_time() {
 #[test]
 fn a_lease_runs_from_when_the_heartbeat_was_sent_not_from_when_the_answer_came() {
     let mut driver = LeaseLog::new().start_node("n2").with_armed_watchdog();
-    driver.step(1_400, Event::LeaseRenewed { sent_at: at_ms(200) });
+    driver.step(1_400, NodeEvent::LeaseRenewed { sent_at: at_ms(200) });
     assert_eq!(driver.petted_until(), Some(3_700));
     driver.hear_peers(1_701, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_some());
@@ -324,11 +324,11 @@ fn quorum_loss_fence_stops_petting_immediately() {
         driver.hear_peers(at, &["n1", "n3"]);
     }
     assert_eq!(driver.petted_until(), Some(3_500));
-    driver.step(1_600, Event::LeaseRenewed { sent_at: at_ms(1_500) });
+    driver.step(1_600, NodeEvent::LeaseRenewed { sent_at: at_ms(1_500) });
     driver.hear_peers(2_000, &[]);
     assert_eq!(driver.petted_until(), Some(0));
     driver.hear_peers(2_100, &["n1", "n3"]);
-    driver.step(2_200, Event::LeaseRenewed { sent_at: at_ms(2_150) });
+    driver.step(2_200, NodeEvent::LeaseRenewed { sent_at: at_ms(2_150) });
     assert_eq!(driver.petted_until(), Some(0), "nothing takes that back");
 }
 
@@ -346,8 +346,8 @@ fn a_boot_that_was_proven_off_resets_itself() {
         waited_ms: 12_000,
     };
     log.apply(elapsed);
-    driver.step(13_000, Event::Committed(Arc::new(log.0.clone())));
-    driver.step(13_100, Event::LeaseRenewed { sent_at: at_ms(13_000) });
+    driver.step(13_000, NodeEvent::Committed(Arc::new(log.0.clone())));
+    driver.step(13_100, NodeEvent::LeaseRenewed { sent_at: at_ms(13_000) });
     assert_eq!(driver.petted_until(), Some(0));
 }
 
@@ -361,10 +361,12 @@ fn leader_counts_a_lease_from_its_last_ack_and_acks_no_suspect() {
     // Another round, but no newer heartbeat of n2. Its last one was already acknowledged by the first round.
     driver.hear_peers(6_000, &["n3"]);
     let repeated_heartbeats = [(NodeId::new("n2"), (incarnation("n2"), 5_000))].into();
-    driver
-        .step(6_500, Event::LeadershipConfirmed { term: 1, started_at: at_ms(6_400), heartbeats: repeated_heartbeats });
+    driver.step(
+        6_500,
+        NodeEvent::LeadershipConfirmed { term: 1, started_at: at_ms(6_400), heartbeats: repeated_heartbeats },
+    );
     log.suspect("n2");
-    driver.step(7_000, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(7_000, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert_eq!(driver.confirm_leadership(7_100, &["n2", "n3"]), ["n3"], "or it would live on while it is counted out");
     driver.hear_peers(16_999, &["n3"]);
     driver.answer_proposals();
@@ -388,7 +390,7 @@ fn a_new_leader_counts_every_lease_from_its_own_start() {
     log.start_leader("n1", 3);
     driver.now = 9_000;
     driver.set_leader("n1", 3);
-    driver.step(9_000, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(9_000, NodeEvent::Committed(Arc::new(log.0.clone())));
     driver.take_effects();
     assert_eq!(
         driver.confirm_leadership(9_500, &["n2"]),
@@ -409,7 +411,7 @@ fn node_without_dependents_is_not_proven_off() {
     let mut log = LeaseLog::new();
     let mut driver = log.start_node("n1");
     log.suspect("n3");
-    driver.step(1_000, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(1_000, NodeEvent::Committed(Arc::new(log.0.clone())));
     driver.hear_peers(60_000, &["n2"]);
     driver.answer_proposals();
     driver.hear_peers(60_100, &["n2"]);
@@ -421,21 +423,21 @@ fn node_without_dependents_is_not_proven_off() {
 fn timeout_that_does_not_fit_the_lease_disarms_and_is_explained() {
     let mut log = LeaseLog::new();
     let mut driver = log.start_node("n2");
-    driver.step(0, Event::LeaseRenewed { sent_at: at_ms(0) });
-    driver.step(0, Event::WatchdogArmed(Ok(WatchdogInfo { timeout: Duration::from_secs(30), ..watchdog_facts() })));
+    driver.step(0, NodeEvent::LeaseRenewed { sent_at: at_ms(0) });
+    driver.step(0, NodeEvent::WatchdogArmed(Ok(WatchdogInfo { timeout: Duration::from_secs(30), ..watchdog_facts() })));
     assert_eq!(proposed_reports(&driver.take_effects()), [None], "what an earlier daemon said of it");
     log.withdraw_watchdog_report("n2");
-    driver.step(10, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(10, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     let problems = driver.node.problem_messages();
     assert!(problems[0].contains("2 x 30s watchdog time-out"), "{problems:?}");
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none(), "it runs on, as a node that nobody can prove off");
-    driver.step(60_000, Event::LeaseRenewed { sent_at: at_ms(60_000) });
+    driver.step(60_000, NodeEvent::LeaseRenewed { sent_at: at_ms(60_000) });
     assert!(!has_arm_effect(&driver.take_effects()), "it would answer the same");
     // With a lease that is long enough, the watchdog is armed.
     change_lease_timing(&mut log, |timing| timing.lease_ttl = Duration::from_secs(80));
-    driver.step(60_010, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(60_010, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(has_arm_effect(&driver.take_effects()));
 }
 
@@ -449,12 +451,12 @@ fn watchdog_removed_from_git_is_disarmed() {
     node.document = Some(document.into());
     log.0.index.0 += 1;
     driver.take_effects();
-    driver.step(100, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(log.0.clone())));
     let effects = driver.take_effects();
     assert!(!has_disarm_effect(&effects), "git may want it back before anybody knows that it is gone");
     assert_eq!(proposed_reports(&effects), [None]);
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
-    driver.step(200, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(200, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
     driver.hear_peers(60_000, &["n1", "n3"]);
     assert_eq!(driver.petted_until(), None);
@@ -503,19 +505,19 @@ fn longer_lease_applies_once_agreed_and_a_shorter_one_at_once() {
         timing.lease_ttl += Duration::from_secs(20);
     });
     driver.take_effects();
-    driver.step(10, Event::Committed(Arc::new(log.0.clone())));
-    driver.step(20, Event::LeaseRenewed { sent_at: at_ms(20) });
+    driver.step(10, NodeEvent::Committed(Arc::new(log.0.clone())));
+    driver.step(20, NodeEvent::LeaseRenewed { sent_at: at_ms(20) });
     assert_eq!(driver.petted_until(), Some(3_520), "the others wait for as long as was agreed");
     let report = Some(WatchdogReport { facts: watchdog_facts(), timing: long_timing });
     assert_eq!(proposed_reports(&driver.take_effects()), std::slice::from_ref(&report));
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report });
-    driver.step(30, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(30, NodeEvent::Committed(Arc::new(log.0.clone())));
     driver.answer_proposals();
     assert_eq!(driver.petted_until(), Some(8_520));
     driver.take_effects();
     // Git returns to the shorter times. The agreed ones are longer and still count.
     change_lease_timing(&mut log, |timing| *timing = short_timing);
-    driver.step(40, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(40, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert_eq!(driver.petted_until(), Some(3_520));
     assert_eq!(
         proposed_reports(&driver.take_effects()),
@@ -533,13 +535,13 @@ fn watchdog_is_rearmed_with_a_new_timeout_after_its_report_is_withdrawn() {
         timing.lease_ttl += Duration::from_secs(20);
     });
     driver.take_effects();
-    driver.step(10, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(10, NodeEvent::Committed(Arc::new(log.0.clone())));
     let effects = driver.take_effects();
     assert!(!arms_watchdog(&effects) && driver.node.is_leased());
     assert_eq!(proposed_reports(&effects), [None]);
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
     driver.answer_proposals();
-    driver.step(20, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(20, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(arms_watchdog(&driver.take_effects()));
 }
 
@@ -552,10 +554,13 @@ fn services_of_a_node_whose_lease_proves_nothing_are_shown_as_blocked() {
         hafen_plan::assign(spec, &log.0).verdicts[&InstanceId::plain("a")].clone()
     };
     log.suspect("n2");
-    assert_eq!(verdict(&log), hafen_plan::Verdict::Wait(Reason::NodeLost { node: "n2".into() }));
+    assert_eq!(verdict(&log), hafen_plan::InstanceVerdict::Wait(Reason::NodeLost { node: "n2".into() }));
     log.apply(Command::Watchdog { node: "n2".into(), incarnation: incarnation("n2"), report: None });
     let reason = "n2 has not reported an armed watchdog".to_owned();
-    assert_eq!(verdict(&log), hafen_plan::Verdict::Blocked(Reason::NotProvenOff { node: "n2".into(), why: reason }));
+    assert_eq!(
+        verdict(&log),
+        hafen_plan::InstanceVerdict::Blocked(Reason::NotProvenOff { node: "n2".into(), why: reason })
+    );
 }
 
 #[test]
@@ -595,7 +600,7 @@ fn isolated_node_keeps_its_services_during_and_after_maintenance() {
     let mut log = LeaseLog::new();
     let mut driver = log.start_node("n2").with_armed_watchdog();
     log.set_maintenance(true);
-    driver.step(100, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()) && !driver.node.is_leased());
     (1..40).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.node.is_isolated() && driver.last_op(ActionKind::Stop).is_none());
@@ -606,12 +611,12 @@ fn isolated_node_keeps_its_services_during_and_after_maintenance() {
     (40..120).for_each(|half_seconds| driver.hear_peers(half_seconds * 500, &[]));
     assert!(driver.last_op(ActionKind::Stop).is_none());
     // The log reaches n2 before the first heartbeat does.
-    driver.step(63_010, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(63_010, NodeEvent::Committed(Arc::new(log.0.clone())));
     driver.hear_peers(63_100, &["n1", "n3"]);
     assert!(driver.last_op(ActionKind::Stop).is_none() && !has_arm_effect(&driver.take_effects()));
-    driver.step(63_200, Event::LeaseRenewed { sent_at: at_ms(63_150) });
+    driver.step(63_200, NodeEvent::LeaseRenewed { sent_at: at_ms(63_150) });
     assert!(has_arm_effect(&driver.take_effects()));
-    driver.step(63_300, Event::WatchdogArmed(Ok(watchdog_facts())));
+    driver.step(63_300, NodeEvent::WatchdogArmed(Ok(watchdog_facts())));
     assert_eq!(proposed_reports(&driver.take_effects()).len(), 1);
 }
 
@@ -622,7 +627,7 @@ fn a_report_that_may_still_be_on_its_way_keeps_a_watchdog_armed() {
     let mut driver = log.start_node("n2").with_armed_watchdog();
     assert_eq!(proposed_reports(&driver.take_effects()).len(), 1);
     log.set_maintenance(true);
-    driver.step(100, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(100, NodeEvent::Committed(Arc::new(log.0.clone())));
     driver.hear_peers(20_000, &["n1", "n3"]);
     assert!(!has_disarm_effect(&driver.take_effects()), "it could be committed after maintenance, when n2 is cut off");
     driver.hear_peers(31_000, &["n1", "n3"]);
@@ -637,12 +642,12 @@ fn unwanted_inherited_watchdog_is_petted_until_it_is_disarmed() {
     document.node.fencing.clear();
     node.document = Some(document.into());
     let mut driver = log.start_node("n2");
-    driver.step(100, Event::LeaseRenewed { sent_at: at_ms(50) });
+    driver.step(100, NodeEvent::LeaseRenewed { sent_at: at_ms(50) });
     assert_eq!(driver.petted_until(), Some(3_550), "the others count by it still");
     assert!(!has_disarm_effect(&driver.take_effects()));
     log.withdraw_watchdog_report("n2");
-    driver.step(200, Event::Committed(Arc::new(log.0.clone())));
+    driver.step(200, NodeEvent::Committed(Arc::new(log.0.clone())));
     assert!(has_disarm_effect(&driver.take_effects()));
-    driver.step(300, Event::WatchdogArmed(Err(WatchdogError("it cannot be stopped".into()))));
+    driver.step(300, NodeEvent::WatchdogArmed(Err(WatchdogFailure("it cannot be stopped".into()))));
     assert!(driver.node.problem_messages()[0].contains("it cannot be stopped"));
 }

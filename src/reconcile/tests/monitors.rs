@@ -1,7 +1,7 @@
 //! The two monitors of an instance: the usual one, and a deep one that runs less often.
 
 use super::exec_retries::{NodeFixture, agent_succeeds};
-use crate::Event;
+use crate::NodeEvent;
 use hafen_model::{ActionKind, AgentRequest, DeepMonitor, ExecStatus, MonitorDepths, OpName};
 use hafen_state::testing::{TestCluster, claim_key};
 use std::cell::RefCell;
@@ -52,7 +52,7 @@ fn the_deep_monitor_runs_in_its_own_interval_and_the_other_waits_for_it() {
     // The deep monitor takes 10 s.
     for _ in 0..20 {
         fixture.now += Duration::from_millis(500);
-        fixture.step(Event::Tick);
+        fixture.step(NodeEvent::Tick);
         assert_eq!(fixture.running_ops.len(), 1);
     }
 }

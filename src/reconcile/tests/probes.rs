@@ -66,8 +66,8 @@ fn follower(state: &State) -> (Node, Vec<Effect>) {
         voters: vec!["n1".into(), "n2".into()],
         ..Leadership::default()
     };
-    node.step(NOW, 0, Event::Leadership(leadership));
-    let effects = node.step(NOW, 0, Event::Committed(Arc::new(state.clone())));
+    node.step(NOW, 0, NodeEvent::Leadership(leadership));
+    let effects = node.step(NOW, 0, NodeEvent::Committed(Arc::new(state.clone())));
     (node, effects)
 }
 
@@ -90,10 +90,10 @@ fn proposed_entries(effects: &[Effect]) -> Vec<(ProposalId, Vec<Command>)> {
     entries.collect()
 }
 
-fn probe_found_stopped(op: OpId) -> Event {
+fn probe_found_stopped(op: OpId) -> NodeEvent {
     let outcome =
         AgentOutcome { status: ExecStatus::Exited(7), output: String::new(), duration: Duration::from_millis(10) };
-    Event::OpFinished { op, outcome }
+    NodeEvent::OpFinished { op, outcome }
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn agent_output_is_not_reported_as_a_release() {
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
     let output = format!("{RELEASED_PROBE_TEXT}\n");
     let outcome = AgentOutcome { status: ExecStatus::Exited(7), output, duration: Duration::from_millis(10) };
-    let entries = proposed_entries(&node.step(NOW, 0, Event::OpFinished { op, outcome }));
+    let entries = proposed_entries(&node.step(NOW, 0, NodeEvent::OpFinished { op, outcome }));
     let [(_, commands)] = entries.as_slice() else { panic!("{entries:?}") };
     let [Command::Probe(report)] = commands.as_slice() else { panic!("{commands:?}") };
     assert_ne!(report.text, RELEASED_PROBE_TEXT);
@@ -133,8 +133,8 @@ fn results_during_a_report_in_flight_are_batched_into_the_next() {
     }
     let index = LogIndex(3);
     let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: commands.clone() });
-    let mut effects = node.step(NOW, 0, Event::Committed(Arc::new(state)));
-    effects.extend(node.step(NOW, 0, Event::ProposalAnswered { id: *id, result: Ok(Applied { index, answers }) }));
+    let mut effects = node.step(NOW, 0, NodeEvent::Committed(Arc::new(state)));
+    effects.extend(node.step(NOW, 0, NodeEvent::ProposalAnswered { id: *id, result: Ok(Applied { index, answers }) }));
     let entries = proposed_entries(&effects);
     let [(_, commands)] = entries.as_slice() else { panic!("{entries:?}") };
     assert_eq!(commands.len(), 3);
@@ -148,11 +148,11 @@ fn lost_report_is_proposed_again_with_newer_results() {
     let entries = proposed_entries(&node.step(NOW, 0, probe_found_stopped(first[0].0)));
     node.step(NOW, 0, probe_found_stopped(first[1].0));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
-    node.step(NOW, 0, Event::ProposalAnswered { id: entries[0].0, result: lost_answer });
+    node.step(NOW, 0, NodeEvent::ProposalAnswered { id: entries[0].0, result: lost_answer });
     // The node may wake up for something else first.
     let tries = (0..9).map(|_| {
         let wake = node.next_wake().expect("it tries again");
-        proposed_entries(&node.step(wake, 0, Event::Tick))
+        proposed_entries(&node.step(wake, 0, NodeEvent::Tick))
     });
     let entries = tries.into_iter().find(|entries| !entries.is_empty()).expect("it tries again");
     assert_eq!(entries.iter().map(|(_, commands)| commands.len()).collect::<Vec<_>>(), [2]);
@@ -164,12 +164,12 @@ fn fenced_boot_is_not_woken_for_a_probe_retry() {
     let (mut node, effects) = follower(&state);
     let [(op, _)] = started_probes(&effects)[..] else { panic!("{effects:?}") };
     let (status, duration) = (ExecStatus::TimedOut, Duration::from_secs(20));
-    node.step(NOW, 0, Event::OpFinished { op, outcome: AgentOutcome { status, output: String::new(), duration } });
+    node.step(NOW, 0, NodeEvent::OpFinished { op, outcome: AgentOutcome { status, output: String::new(), duration } });
     assert!(node.next_wake().is_some_and(|at| at < NOW + Duration::from_secs(60)), "it is unsure, and tries again");
     state.nodes.get_mut("n2").unwrap().fenced_boots.insert(BootId::new("b"));
     state.index.0 += 1;
-    node.step(NOW, 0, Event::Committed(Arc::new(state)));
+    node.step(NOW, 0, NodeEvent::Committed(Arc::new(state)));
     let later = NOW + Duration::from_secs(120);
-    node.step(later, 0, Event::Tick);
+    node.step(later, 0, NodeEvent::Tick);
     assert!(node.next_wake().is_none_or(|at| at > later + Duration::from_secs(1)), "{:?}", node.next_wake());
 }

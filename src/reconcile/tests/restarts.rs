@@ -63,7 +63,7 @@ fn start_node(name: &str, boot: &str, state: State) -> Node {
     let config =
         ReconcilerConfig { node: NodeId::new(name), incarnation: incarnation(boot), facts: join_facts(), cores: 2 };
     let mut node = Node::new(config, START);
-    node.step(START, 0, Event::Committed(Arc::new(state)));
+    node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let leadership = Leadership {
         is_self: name == "n1",
         term: 1,
@@ -71,7 +71,7 @@ fn start_node(name: &str, boot: &str, state: State) -> Node {
         voters: ["n1", "n2", "n3"].map(NodeId::new).into(),
         ..Leadership::default()
     };
-    node.step(START, 0, Event::Leadership(leadership));
+    node.step(START, 0, NodeEvent::Leadership(leadership));
     node
 }
 
@@ -88,9 +88,9 @@ fn suspicion_commands(node: &mut Node, contacts: ContactSnapshot) -> Vec<Command
     let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
     for id in open_proposals {
         let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-        node.step(START, 0, Event::ProposalAnswered { id, result });
+        node.step(START, 0, NodeEvent::ProposalAnswered { id, result });
     }
-    let effects = node.step(START + Duration::from_millis(300), 0, Event::Contacts(contacts));
+    let effects = node.step(START + Duration::from_millis(300), 0, NodeEvent::Contacts(contacts));
     let is_suspicion = |command: &Command| matches!(command, Command::Suspect { .. } | Command::Contradiction { .. });
     proposed_commands(&effects).into_iter().filter(is_suspicion).collect()
 }
@@ -131,9 +131,10 @@ fn suspicion_times_ms(n3_is_heard: bool) -> Vec<u64> {
         // The earlier proposals are answered, and change nothing.
         let answers = std::mem::take(&mut open_proposals).into_iter().map(|id| {
             let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-            Event::ProposalAnswered { id, result }
+            NodeEvent::ProposalAnswered { id, result }
         });
-        let effects = leader.step_all(at, 0, answers.chain([Event::Contacts(contacts.clone())]).collect::<Vec<_>>());
+        let effects =
+            leader.step_all(at, 0, answers.chain([NodeEvent::Contacts(contacts.clone())]).collect::<Vec<_>>());
         let ids = effects.iter().filter_map(|effect| match effect {
             Effect::Propose { id, .. } => Some(*id),
             _ => None,
@@ -178,9 +179,9 @@ fn only_an_echo_of_a_later_heartbeat_contradicts_fencing() {
 #[test]
 fn restarting_daemon_announces_it_and_exits_without_an_answer() {
     let mut node = start_node("n2", "b", three_nodes());
-    let commands = proposed_commands(&node.step(START, 0, Event::Restart));
+    let commands = proposed_commands(&node.step(START, 0, NodeEvent::Restart));
     assert!(commands.iter().any(|command| matches!(command, Command::Restarting { .. })), "{commands:?}");
-    let later = node.step(START + Duration::from_secs(2), 0, Event::Tick);
+    let later = node.step(START + Duration::from_secs(2), 0, NodeEvent::Tick);
     assert!(later.iter().any(|effect| matches!(effect, Effect::Exit { clean: false })), "{later:?}");
 }
 
@@ -198,10 +199,10 @@ fn daemon_clears_a_late_shutdown_override_of_its_predecessor() {
     let clears_override =
         |effects: &[Effect]| proposed_commands(effects).iter().any(|c| matches!(c, Command::ClearOverride { .. }));
     let mut node = Node::new(config(), START);
-    assert!(clears_override(&node.step(START, 0, Event::Committed(Arc::clone(&state)))));
+    assert!(clears_override(&node.step(START, 0, NodeEvent::Committed(Arc::clone(&state)))));
     let mut leaving = Node::new(config(), START);
-    leaving.step(START, 0, Event::Stop);
-    assert!(!clears_override(&leaving.step(START, 0, Event::Committed(state))), "its own word stays");
+    leaving.step(START, 0, NodeEvent::Stop);
+    assert!(!clears_override(&leaving.step(START, 0, NodeEvent::Committed(state))), "its own word stays");
 }
 
 #[test]
@@ -211,7 +212,7 @@ fn fenced_boot_proposes_nothing() {
     node.fenced_boots.insert(BootId::new("b"));
     node.membership = Membership::Fenced;
     let mut victim = start_node("n2", "b", state.clone());
-    assert_eq!(proposed_commands(&victim.step(START, 0, Event::Contacts(contacts(Duration::ZERO, 1, None)))), []);
+    assert_eq!(proposed_commands(&victim.step(START, 0, NodeEvent::Contacts(contacts(Duration::ZERO, 1, None)))), []);
     let mut fenced_leader = start_node("n1", "a", {
         state.nodes.get_mut(&NodeId::new("n1")).unwrap().fenced_boots.insert(BootId::new("a"));
         state
@@ -240,7 +241,7 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     let mut state = three_nodes();
     state.attempts.insert(id, attempt(None, SwitchOnState::NotWanted));
     let mut node = start_node("n3", "c", state.clone());
-    let effects = node.step(START, 0, Event::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
+    let effects = node.step(START, 0, NodeEvent::FenceFinished { attempt: id, outcome: FenceOutcome::Off });
     let reports = effects.iter().find_map(|effect| match effect {
         Effect::Propose { id, commands, .. } if commands.iter().any(|c| matches!(c, Command::FenceResult { .. })) => {
             Some(*id)
@@ -251,9 +252,9 @@ fn an_executor_whose_answer_was_lost_with_the_fenced_leader_still_switches_the_n
     // The result was committed, but the node that would have answered is off.
     state.index = LogIndex(state.index.0 + 1);
     state.attempts.insert(id, attempt(Some(FenceOutcome::Off), SwitchOnState::Wanted));
-    let mut effects = node.step(START, 0, Event::Committed(Arc::new(state)));
+    let mut effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let lost_answer = Err(ProposeError::Unknown("no answer".into()));
-    effects.extend(node.step(START, 0, Event::ProposalAnswered { id: proposal, result: lost_answer }));
+    effects.extend(node.step(START, 0, NodeEvent::ProposalAnswered { id: proposal, result: lost_answer }));
     let is_switched = effects.iter().any(|effect| matches!(effect, Effect::SwitchOn { attempt, .. } if *attempt == id));
     assert!(is_switched, "{effects:?}");
 }
@@ -270,12 +271,12 @@ fn stalled_leader_suspects_nobody_until_it_has_listened_again() {
             // The leader's earlier proposals are answered, so it can make further ones.
             for id in (1..100).map(ProposalId) {
                 let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-                let effects = leader.step(now, 0, Event::ProposalAnswered { id, result });
+                let effects = leader.step(now, 0, NodeEvent::ProposalAnswered { id, result });
                 if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
                     return Some(now - START - gap);
                 }
             }
-            let effects = leader.step(now, 0, Event::Contacts(contacts(silent_for, 5, None)));
+            let effects = leader.step(now, 0, NodeEvent::Contacts(contacts(silent_for, 5, None)));
             if proposed_commands(&effects).iter().any(|command| matches!(command, Command::Suspect { .. })) {
                 return Some(now - START - gap);
             }
@@ -300,12 +301,12 @@ fn rebooted_commands(leader: &mut Node, contact: PeerContact, others: PeerContac
     let open_proposals: Vec<ProposalId> = (1..100).map(ProposalId).collect();
     for id in open_proposals {
         let result = Ok(Applied { index: LogIndex(0), answers: Vec::new() });
-        leader.step(START, 0, Event::ProposalAnswered { id, result });
+        leader.step(START, 0, NodeEvent::ProposalAnswered { id, result });
     }
     let mut effects = Vec::new();
     for (millis, sent) in [(300, 5), (600, 8)] {
         let contacts = ContactSnapshot { last_sent_seq: sent, peers: peers.clone() };
-        effects = leader.step(START + Duration::from_millis(millis), 0, Event::Contacts(contacts));
+        effects = leader.step(START + Duration::from_millis(millis), 0, NodeEvent::Contacts(contacts));
         assert!(
             millis > 500 || proposed_commands(&effects).iter().all(|c| !matches!(c, Command::Rebooted { .. })),
             "too early"
@@ -372,7 +373,7 @@ fn two_live_machines_with_one_identity_are_reported() {
     leader.step(
         START,
         0,
-        Event::Contacts(ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }),
+        NodeEvent::Contacts(ContactSnapshot { last_sent_seq: 5, peers: BTreeMap::from([(NodeId::new("n2"), twin)]) }),
     );
     assert_eq!(leader.problem_messages(), ["two machines have the identity of n2: boots b2 and b are heard"]);
 }
@@ -381,13 +382,13 @@ fn two_live_machines_with_one_identity_are_reported() {
 fn join_blocked_by_an_old_boot_is_reported_after_a_while() {
     let mut node = start_node("n2", "b2", three_nodes());
     let refusal = Refusal::OldBootCounts { node: "n2".into(), boot: BootId::new("b") };
-    let answer = |id| Event::ProposalAnswered {
+    let answer = |id| NodeEvent::ProposalAnswered {
         id: ProposalId(id),
         result: Ok(Applied { index: LogIndex(0), answers: vec![Err(refusal.clone())] }),
     };
     node.step(START, 0, answer(1));
     assert!(node.problem_messages().is_empty(), "a fast reboot meets its own echo");
-    node.step(START + Duration::from_secs(11), 0, Event::Tick);
+    node.step(START + Duration::from_secs(11), 0, NodeEvent::Tick);
     let problems = node.problem_messages();
     assert!(problems[0].contains("another machine with the identity of n2 is alive (boot b)"), "{problems:?}");
 }
@@ -410,7 +411,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
     let config =
         ReconcilerConfig { node: NodeId::new("n2"), incarnation: incarnation("b"), facts: join_facts(), cores: 2 };
     let mut node = Node::new(config, START);
-    let effects = node.step(START, 0, Event::Committed(Arc::new(state)));
+    let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     let probes: Vec<_> = effects
         .iter()
         .filter_map(|effect| match effect {
@@ -424,7 +425,7 @@ fn daemon_started_on_a_fenced_boot_probes_and_reports_but_stops_nothing() {
     for (op, _, name) in probes {
         let status = hafen_model::ExecStatus::Exited(if name == "db" { 0 } else { 7 });
         let outcome = AgentOutcome { status, output: String::new(), duration: Duration::ZERO };
-        later_effects.extend(node.step(START, 0, Event::OpFinished { op, outcome }));
+        later_effects.extend(node.step(START, 0, NodeEvent::OpFinished { op, outcome }));
     }
     assert_eq!(proposed_commands(&later_effects), [], "nobody would listen");
     let logged_instance = |effect: &Effect| match effect {
@@ -460,8 +461,8 @@ fn start_resumed_from_an_earlier_daemon_waits_for_its_prerequisites() {
             cores: 2,
         };
         let mut node = Node::new(config, START);
-        node.step(START, 0, Event::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
-        let effects = node.step(START, 0, Event::Committed(Arc::new(state)));
+        node.step(START, 0, NodeEvent::Leadership(Leadership { leader: Some("n1".into()), ..Leadership::default() }));
+        let effects = node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
         let start =
             |effect: &Effect| matches!(effect, Effect::RunAgent { request, .. } if request.kind == ActionKind::Start);
         effects.iter().any(start)
@@ -475,7 +476,7 @@ fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
     let mut node = start_node("n1", "a", three_nodes());
     let leadership_event = |voters: &[&str]| {
         let voters = voters.iter().map(|name| NodeId::new(*name)).collect();
-        Event::Leadership(Leadership {
+        NodeEvent::Leadership(Leadership {
             is_self: true,
             term: 1,
             leader: Some("n1".into()),
@@ -487,7 +488,7 @@ fn new_voter_does_not_cost_the_quorum_before_it_can_be_heard() {
     let mut is_isolated_after = |node: &mut Node, voters: &[&str], ms: u64| {
         for _ in 0..ms / 100 {
             now += Duration::from_millis(100);
-            node.step_all(now, 0, [leadership_event(voters), Event::Contacts(ContactSnapshot::default())]);
+            node.step_all(now, 0, [leadership_event(voters), NodeEvent::Contacts(ContactSnapshot::default())]);
         }
         node.is_isolated()
     };
@@ -513,7 +514,7 @@ fn attempt_with_a_removed_device_fails_and_switches_nothing() {
             facts: join_facts(),
             cores: 2,
         };
-        let effects = Node::new(config, START).step(START, 0, Event::Committed(Arc::new(world.state.clone())));
+        let effects = Node::new(config, START).step(START, 0, NodeEvent::Committed(Arc::new(world.state.clone())));
         let is_failed_result = |command: &Command| matches!(command, Command::FenceResult { outcome: FenceOutcome::Failed(reason), .. } if reason.contains("other"));
         let is_switched = effects.iter().any(|effect| matches!(effect, Effect::Fence { .. }));
         (is_switched, proposed_commands(&effects).iter().any(is_failed_result))

@@ -35,14 +35,20 @@ fn start_node(name: &str, state: &State) -> Node {
     let facts = super::restarts::join_facts();
     let mut node =
         Node::new(ReconcilerConfig { node: name.into(), incarnation: incarnation(name), facts, cores: 2 }, START);
-    node.step(START, 0, Event::Committed(Arc::new(state.clone())));
+    node.step(START, 0, NodeEvent::Committed(Arc::new(state.clone())));
     node
 }
 
 /// n1 leads.
-fn leadership_event() -> Event {
+fn leadership_event() -> NodeEvent {
     let voters = ["n1", "n2", "n3"].map(NodeId::new).into();
-    Event::Leadership(Leadership { is_self: true, term: 1, leader: Some("n1".into()), voters, ..Leadership::default() })
+    NodeEvent::Leadership(Leadership {
+        is_self: true,
+        term: 1,
+        leader: Some("n1".into()),
+        voters,
+        ..Leadership::default()
+    })
 }
 
 /// What a retired node does within a minute. `runs` has the services on its machine, and the first `fail` stops fail.
@@ -54,10 +60,10 @@ fn run_retired_node(
     failing_stops: &mut u32,
 ) -> (Vec<String>, Vec<Effect>) {
     let (mut stops, mut other_effects) = (Vec::new(), Vec::new());
-    let mut events = vec![Event::Retired(reason)];
+    let mut events = vec![NodeEvent::Retired(reason)];
     for tick in 0..240 {
         let effects = node.step_all(START + Duration::from_millis(tick * 250), 0, std::mem::take(&mut events));
-        events.push(Event::Tick);
+        events.push(NodeEvent::Tick);
         for effect in effects {
             let Effect::RunAgent { op, request } = effect else {
                 other_effects.push(effect);
@@ -85,7 +91,7 @@ fn run_retired_node(
             };
             let outcome =
                 AgentOutcome { status: ExecStatus::Exited(status), output: String::new(), duration: Duration::ZERO };
-            events.push(Event::OpFinished { op, outcome });
+            events.push(NodeEvent::OpFinished { op, outcome });
         }
     }
     (stops, other_effects)
@@ -145,19 +151,19 @@ fn node_that_reports_an_old_disk_is_fenced_even_without_claims() {
     state.claims.retain(|key, _| key.node.as_str() != "n2");
     let mut node = start_node("n1", &state);
     let boot = incarnation("n2").boot;
-    node.step(START, 0, Event::DiskReverted { node: "n2".into(), boot: "another".into(), reason: "late".into() });
+    node.step(START, 0, NodeEvent::DiskReverted { node: "n2".into(), boot: "another".into(), reason: "late".into() });
     let mut events =
-        vec![leadership_event(), Event::DiskReverted { node: "n2".into(), boot, reason: "its disk is old".into() }];
+        vec![leadership_event(), NodeEvent::DiskReverted { node: "n2".into(), boot, reason: "its disk is old".into() }];
     for tick in 0..40 {
         for effect in node.step_all(START + Duration::from_millis(tick * 50), 1, std::mem::take(&mut events)) {
             let Effect::Propose { id, commands: proposed, .. } = effect else { continue };
             let index = LogIndex(state.index.0 + 1);
             let (answers, _) = state.apply(index, &Entry { at_ms: 0, commands: proposed.clone() });
             commands.extend(proposed.into_iter().zip(answers.clone()));
-            events.push(Event::Committed(Arc::new(state.clone())));
-            events.push(Event::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
+            events.push(NodeEvent::Committed(Arc::new(state.clone())));
+            events.push(NodeEvent::ProposalAnswered { id, result: Ok(Applied { index, answers }) });
         }
-        events.push(Event::Tick);
+        events.push(NodeEvent::Tick);
     }
     let condemned = commands.iter().filter(|(command, _)| matches!(command, Command::Condemn { .. }));
     assert_eq!(condemned.map(|(_, answer)| answer.clone()).collect::<Vec<_>>(), [Ok(())], "once, and no other boot");

@@ -4,7 +4,7 @@ use super::Invariant;
 use crate::world::Sim;
 use crate::world::agents::{instance_service_id, resource_service_id};
 use hafen_model::{DeviceId, InstanceId, NodeId, ResourceId, Role, Spec};
-use hafen_plan::{self as plan, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{Membership, SECTIONS_LEVEL, State};
 use std::collections::BTreeMap;
@@ -140,7 +140,7 @@ impl Sim {
         &self,
         spec: &Spec,
         state: &State,
-        verdicts: &BTreeMap<InstanceId, Verdict>,
+        verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
     ) -> Option<String> {
         for (resource, document) in &spec.resources {
             if spec.clone_of(resource).is_some_and(|(_, clone)| clone.globally_unique) {
@@ -199,7 +199,7 @@ impl Sim {
     fn unapplied_push(&self) -> Option<String> {
         let state = self.newest_state();
         let target_digest = state.target.as_ref().map(|target| target.spec);
-        if target_digest == self.pushed_digest || state.rollout.matching_hold(&self.spec).is_some() {
+        if target_digest == self.pushed_digest || state.rollout.matching_held_revision(&self.spec).is_some() {
             return None;
         }
         Some(format!("git is not followed: {target_digest:?} instead of {:?}", self.pushed_digest))

@@ -9,7 +9,7 @@ use super::schedule::shorten_timeouts;
 use super::world::{Sim, SimEvent};
 use crate::world::agents::{Behavior, RunningService, ServiceId, resource_service_id};
 use hafen_model::*;
-use hafen_reconcile::Event;
+use hafen_reconcile::NodeEvent;
 use hafen_state::deploy::target::spec_to_chunks;
 use hafen_state::query::definition_of;
 use hafen_state::{Command, FEATURE_LEVEL, Membership, OverrideKind, OverrideScope, SECTIONS_LEVEL};
@@ -341,7 +341,7 @@ impl Sim {
                     self.enqueue(duration_ms, SimEvent::DaemonStart { host, boot });
                 }
             }
-            Fault::DaemonRestart { host } => self.send_to_daemon(host, Event::Restart),
+            Fault::DaemonRestart { host } => self.send_to_daemon(host, NodeEvent::Restart),
             Fault::MachinePaused { host, duration_ms } => self.hosts[host].paused_until = self.now + duration_ms,
             Fault::DaemonStalled { host, duration_ms } => self.hosts[host].stalled_until = self.now + duration_ms,
             Fault::Isolated { host, duration_ms } => self.cut_links_where(duration_ms, |a, b| a == host || b == host),
@@ -471,10 +471,10 @@ impl Sim {
             }
             Fault::Cleanup => self.clear_failures(),
             Fault::FenceRequested { host } => self.request_fencing(host),
-            Fault::LeaveRequested { host } => self.send_to_daemon(host, Event::Stop),
+            Fault::LeaveRequested { host } => self.send_to_daemon(host, NodeEvent::Stop),
             Fault::Upgrade { host } => {
                 self.hosts[host].feature_level = FEATURE_LEVEL;
-                self.send_to_daemon(host, Event::Restart);
+                self.send_to_daemon(host, NodeEvent::Restart);
             }
         }
     }
@@ -519,7 +519,7 @@ impl Sim {
         self.enqueue(duration_ms, SimEvent::ApplyRecovery(RecoveryStep::FixAgent(service_id)));
     }
 
-    fn send_to_daemon(&mut self, host: usize, event: Event) {
+    fn send_to_daemon(&mut self, host: usize, event: NodeEvent) {
         if self.is_awake(host) {
             self.step_daemon(host, [event]);
         }
@@ -659,7 +659,7 @@ impl Sim {
         commands.extend(self.promotion_score_commands());
         let is_already_target = self.newest_state().target.as_ref().is_some_and(|target| target.spec == digest);
         // Do not push if this spec is already the target, or if the cluster has rolled it back.
-        if is_already_target || self.newest_state().rollout.matching_hold(&self.spec).is_some() {
+        if is_already_target || self.newest_state().rollout.matching_held_revision(&self.spec).is_some() {
             return;
         }
         commands.push(Command::SetTarget { revision, parent, spec: digest, by: "ann".into() });

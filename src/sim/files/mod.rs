@@ -13,7 +13,7 @@ use crate::world::agents::{Behavior, RunningAction, instance_service_id};
 use hafen_files::memory::{FAILS_CHECK_MARKER, FAILS_READER_MARKER, InMemoryFileHost};
 use hafen_files::{FAILED_ON_TRIAL_MESSAGE, InstalledFiles, Installer, Job};
 use hafen_model::{ActionKind, AgentRequest, FileSetId, FileStatus, ResourceId};
-use hafen_reconcile::Event;
+use hafen_reconcile::NodeEvent;
 use hafen_state::State;
 use std::collections::BTreeMap;
 
@@ -64,7 +64,7 @@ impl Sim {
         let delay = self.rng.range(1, 60);
         self.enqueue(
             delay,
-            SimEvent::DeliverEvent { host, daemon_id, event: Box::new(Event::FileJobFinished(result)) },
+            SimEvent::DeliverEvent { host, daemon_id, event: Box::new(NodeEvent::FileJobFinished(result)) },
         );
     }
 

@@ -7,7 +7,7 @@ use super::{SimHostError, disk_id, guest_id};
 use crate::world::{Sim, SimEvent};
 use hafen_guest::{FencePeerVerdict, GuestPeerRequest, GuestPeerResponse, GuestResult, Work};
 use hafen_model::{AgentOutcome, AgentRequest, ExecStatus};
-use hafen_reconcile::{Event, OpId, ProposalId};
+use hafen_reconcile::{NodeEvent, OpId, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -244,7 +244,7 @@ impl Sim {
             }
             TaskResult::HandlerDecided(verdict) => self.apply_handler_verdict(host, verdict),
             TaskResult::Reconciled(requeue_delay) => {
-                self.step_daemon(host, [Event::GuestReconciled { guest: guest_id(), requeue_after: requeue_delay }])
+                self.step_daemon(host, [NodeEvent::GuestReconciled { guest: guest_id(), requeue_after: requeue_delay }])
             }
             TaskResult::Answered(requesting_task_id, answer) => {
                 self.guests
@@ -255,7 +255,7 @@ impl Sim {
             TaskResult::ActionFinished(op, (status, output)) => {
                 self.trace_detail(|| format!("n{} ended an action of the guest: {status:?} {output}", host + 1));
                 let outcome = AgentOutcome { status, output, duration: Duration::from_millis(10) };
-                self.step_daemon(host, [Event::OpFinished { op, outcome }]);
+                self.step_daemon(host, [NodeEvent::OpFinished { op, outcome }]);
             }
         }
         self.guests.tasks.remove(&task_id);

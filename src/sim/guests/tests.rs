@@ -89,7 +89,7 @@ fn outdated_replica_waits_for_its_peer_or_for_an_operator() {
     sim.run_until(sim.now + 30_000).unwrap();
     assert_eq!(
         (guest_host(&sim), sim.newest_state().disks[DISK_NAME].unusable_reason(&"n2".into())),
-        (None, Some(hafen_state::UnusableReason::Behind))
+        (None, Some(hafen_state::DiskUnusableReason::Behind))
     );
 
     let mut with_accepted_loss = sim.clone();

@@ -3,7 +3,7 @@
 use super::{ScriptError, ScriptRunner, find_host, parse_number};
 use crate::world::Sim;
 use hafen_model::{ResourceId, Role};
-use hafen_plan::Verdict;
+use hafen_plan::InstanceVerdict;
 use hafen_state::deploy::rollout::Trial;
 use hafen_state::{FenceOutcome, Membership, Phase};
 
@@ -83,12 +83,12 @@ pub(super) fn check_expectation(runner: &mut ScriptRunner, words: &[&str]) -> Re
         }
         [name, "blocked"] => {
             let verdicts = verdicts_of(sim, name);
-            let is_blocked = verdicts.iter().any(|verdict| matches!(verdict, Verdict::Blocked(_)));
+            let is_blocked = verdicts.iter().any(|verdict| matches!(verdict, InstanceVerdict::Blocked(_)));
             ExpectationResult::met_if(is_blocked, describe_verdicts(name, &verdicts))
         }
         [name, "waits"] => {
             let verdicts = verdicts_of(sim, name);
-            let is_waiting = verdicts.iter().any(|verdict| matches!(verdict, Verdict::Wait(_)));
+            let is_waiting = verdicts.iter().any(|verdict| matches!(verdict, InstanceVerdict::Wait(_)));
             ExpectationResult::met_if(is_waiting, describe_verdicts(name, &verdicts))
         }
         [name, "assigned", "nowhere"] => {
@@ -246,13 +246,13 @@ fn check_placement(
 }
 
 /// The planner's verdicts, such as waiting or blocked, on the instances of a resource in the newest state.
-fn verdicts_of(sim: &mut Sim, name: &str) -> Vec<Verdict> {
+fn verdicts_of(sim: &mut Sim, name: &str) -> Vec<InstanceVerdict> {
     let graph = sim.graph(sim.states.len() - 1);
     let verdicts = graph.verdicts().iter().filter(|(id, _)| id.resource.as_str() == name);
     verdicts.map(|(_, verdict)| verdict.clone()).collect()
 }
 
-fn describe_verdicts(name: &str, verdicts: &[Verdict]) -> String {
+fn describe_verdicts(name: &str, verdicts: &[InstanceVerdict]) -> String {
     let texts: Vec<String> = verdicts.iter().map(|verdict| format!("{verdict:?}")).collect();
     format!("{name}: {texts:?}")
 }

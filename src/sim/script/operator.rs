@@ -96,7 +96,7 @@ fn trust_all_levels(state: &State, name: &NodeId) -> Result<Vec<Command>, Script
     let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len());
     let mut commands = Vec::new();
     for level in 0..level_count as u32 {
-        if let Some(digest) = State::level_digest(node, level) {
+        if let Some(digest) = State::fencing_level_digest(node, level) {
             commands.push(Command::Trust {
                 node: name.clone(),
                 level,

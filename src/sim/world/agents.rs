@@ -4,7 +4,7 @@
 use super::{Sim, SimEvent, TraceLevel};
 use crate::check::Invariant;
 use hafen_model::*;
-use hafen_reconcile::{Event, OpId};
+use hafen_reconcile::{NodeEvent, OpId};
 use hafen_state::{Claim, ClaimKey, Phase, State};
 use std::fmt;
 use std::sync::Arc;
@@ -490,7 +490,7 @@ impl Sim {
             self.confirm_files_loaded(host, &action);
         }
         let outcome = AgentOutcome { status, output: String::new(), duration: Duration::from_millis(10) };
-        self.deliver_event(host, action.daemon_id, Event::OpFinished { op: action.op, outcome });
+        self.deliver_event(host, action.daemon_id, NodeEvent::OpFinished { op: action.op, outcome });
     }
 
     /// Lets a service die unexpectedly, and notifies the daemon if it watches the service's processes.

@@ -4,7 +4,7 @@ use super::agents::Behavior;
 use super::{Sim, SimEvent};
 use hafen_model::planted::{Planted, planted};
 use hafen_model::{AttemptId, DeviceId, FencingDevice, NodeId};
-use hafen_reconcile::{Event, PowerReading};
+use hafen_reconcile::{NodeEvent, PowerReading};
 use hafen_state::FenceOutcome;
 use std::time::Duration;
 
@@ -97,7 +97,7 @@ impl Sim {
             DeviceReport::Off | DeviceReport::FalseOff => FenceOutcome::Off,
         };
         self.trace_step(|| format!("attempt {attempt} of n{} against n{}: {outcome:?}", host + 1, target + 1));
-        self.deliver_event(host, daemon_id, Event::FenceFinished { attempt, outcome });
+        self.deliver_event(host, daemon_id, NodeEvent::FenceFinished { attempt, outcome });
     }
 
     pub fn check_device(&mut self, host: usize, daemon_id: u64, device: DeviceId, target: &NodeId) {

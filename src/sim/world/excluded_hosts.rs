@@ -2,14 +2,14 @@
 //! of its memory and disk, and the hosts that were left out when an operator ran `hafen recover` on another node.
 //!
 //! The log sends nothing to such a host and asks it nothing. Once the host reaches a member, its daemon gets
-//! `Event::Retired`. For a machine that went back in time, the leader gets `Event::DiskReverted`. Until then, the
+//! `NodeEvent::Retired`. For a machine that went back in time, the leader gets `NodeEvent::DiskReverted`. Until then, the
 //! checkers ignore what the host runs.
 
 use super::machines::SimHost;
 use super::{Sim, SimEvent};
 use crate::faults::recovery::RecoveryStep;
 use hafen_model::NodeId;
-use hafen_reconcile::{Event, RetirementReason};
+use hafen_reconcile::{NodeEvent, RetirementReason};
 use hafen_state::{Command, SECTIONS_LEVEL};
 use std::fmt;
 
@@ -149,7 +149,7 @@ impl Sim {
         if !self.is_awake(host) || reachable_members.is_empty() {
             return;
         }
-        self.step_daemon(host, [Event::Retired(reason)]);
+        self.step_daemon(host, [NodeEvent::Retired(reason)]);
         if reason == RetirementReason::OldDisk
             && let Some(leader) = self.log.leader
             && reachable_members.contains(&leader)
@@ -157,7 +157,7 @@ impl Sim {
             let node = self.hosts[host].name.clone();
             let boot = self.boot_id(host);
             let reason = "it was restored".to_owned();
-            self.step_daemon(leader, [Event::DiskReverted { node, boot, reason }]);
+            self.step_daemon(leader, [NodeEvent::DiskReverted { node, boot, reason }]);
         }
     }
 

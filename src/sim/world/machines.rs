@@ -12,7 +12,7 @@ use hafen_heartbeat::contacts::HeartbeatTable;
 use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::planted::{Planted, planted};
 use hafen_model::*;
-use hafen_reconcile::{Effect, Event, Node, ReconcilerConfig, RetirementReason};
+use hafen_reconcile::{Effect, Node, NodeEvent, ReconcilerConfig, RetirementReason};
 use hafen_state::{Command, FEATURE_LEVEL, JoinInfo, Phase, StoredToken, StoredTokenRole};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -267,7 +267,7 @@ impl Sim {
     /// A machine with an empty disk joins under the name of this host, which must be off.
     pub fn replace_machine(&mut self, host: usize) -> Result<(), ReplaceError> {
         let node = self.hosts[host].name.clone();
-        if self.hosts[host].is_up || !self.newest_state().is_vacant(&node) {
+        if self.hosts[host].is_up || !self.newest_state().is_node_name_vacant(&node) {
             return Err(ReplaceError::NotProvenOff);
         }
         let admission_index = self.newest_state().index.0;
@@ -368,7 +368,7 @@ impl Sim {
         let state = Arc::clone(&self.states[state_index]);
         let graph = self.graph(state_index);
         let file_set_ids = self.hosts[host].disk.memory.records.keys().cloned().collect();
-        self.step_daemon(host, [Event::FileSetsFound(file_set_ids), Event::CommittedWith { state, graph }]);
+        self.step_daemon(host, [NodeEvent::FileSetsFound(file_set_ids), NodeEvent::CommittedWith { state, graph }]);
         self.enqueue(5, SimEvent::DeliverState { host, daemon_id });
     }
 
@@ -398,7 +398,7 @@ impl Sim {
         self.hosts[host].applied_index = newest_index;
         let state = Arc::clone(&self.states[newest_index]);
         let graph = self.graph(newest_index);
-        self.step_daemon(host, [Event::CommittedWith { state, graph }]);
+        self.step_daemon(host, [NodeEvent::CommittedWith { state, graph }]);
     }
 
     pub fn wake_daemon(&mut self, host: usize, daemon_id: u64) {
@@ -411,18 +411,18 @@ impl Sim {
         if daemon.wake_up_counter.record(now) > MAX_WAKES_PER_SECOND {
             return self.report_violation(Invariant::Rest, format!("the daemon of n{} spins", host + 1));
         }
-        self.step_daemon(host, [Event::Tick]);
+        self.step_daemon(host, [NodeEvent::Tick]);
     }
 
     /// Passes an event to a daemon, unless that daemon has ended.
-    pub fn deliver_event(&mut self, host: usize, daemon_id: u64, event: Event) {
+    pub fn deliver_event(&mut self, host: usize, daemon_id: u64, event: NodeEvent) {
         if self.daemon(host, daemon_id).is_some() {
             self.step_daemon(host, [event]);
         }
     }
 
     /// Runs one step of the daemon of a host, and performs its effects.
-    pub fn step_daemon(&mut self, host: usize, events: impl IntoIterator<Item = Event>) {
+    pub fn step_daemon(&mut self, host: usize, events: impl IntoIterator<Item = NodeEvent>) {
         let now = self.now;
         let wall_ms = self.wall_clock_ms(host);
         let machine = &mut self.hosts[host];

@@ -24,7 +24,7 @@ use forge::SimForge;
 use hafen_model::*;
 use hafen_plan::{self as plan, Graph};
 use hafen_reconcile::PowerReading;
-use hafen_reconcile::{Event, ProposalId};
+use hafen_reconcile::{NodeEvent, ProposalId};
 use hafen_state::port::{Applied, ProposeError};
 use hafen_state::{AdmittedNode, Command, State};
 use log::{Proposer, SimLog};
@@ -101,7 +101,7 @@ pub enum SimEvent {
     DeliverEvent {
         host: usize,
         daemon_id: u64,
-        event: Box<Event>,
+        event: Box<NodeEvent>,
     },
     PowerOff {
         target: usize,
@@ -578,7 +578,7 @@ impl Sim {
             SimEvent::ProposalAnswered { host, daemon_id, id, result } => {
                 if !self.answer_task(id, &result) && self.daemon(host, daemon_id).is_some() {
                     self.checker.record_answer(host, id, &result);
-                    self.step_daemon(host, [Event::ProposalAnswered { id, result }]);
+                    self.step_daemon(host, [NodeEvent::ProposalAnswered { id, result }]);
                 }
             }
             SimEvent::AgentDone { host, boot, serial } => self.finish_action(host, boot, serial),
@@ -586,7 +586,7 @@ impl Sim {
                 self.complete_orphaned_start(host, boot, &service_id)
             }
             SimEvent::ProcessDied { host, daemon_id, instance } => {
-                self.deliver_event(host, daemon_id, Event::ProcessDied { instance });
+                self.deliver_event(host, daemon_id, NodeEvent::ProcessDied { instance });
             }
             SimEvent::DeliverEvent { host, daemon_id, event } => {
                 self.deliver_event(host, daemon_id, *event);
@@ -597,10 +597,10 @@ impl Sim {
             }
             SimEvent::PowerOn { host, daemon_id, attempt, target } => {
                 self.power_on(target);
-                self.deliver_event(host, daemon_id, Event::SwitchedOn { attempt, error: None });
+                self.deliver_event(host, daemon_id, NodeEvent::SwitchedOn { attempt, error: None });
             }
             SimEvent::DeviceChecked { host, daemon_id, device, reading } => {
-                self.deliver_event(host, daemon_id, Event::DeviceChecked { device, reading });
+                self.deliver_event(host, daemon_id, NodeEvent::DeviceChecked { device, reading });
             }
             SimEvent::StatusArrivesAtForge { host, daemon_id, index, status } => {
                 self.receive_commit_status(host, daemon_id, index, status)
@@ -609,11 +609,11 @@ impl Sim {
                 self.deliver_event(
                     host,
                     daemon_id,
-                    Event::CommitStatusSent { number: index, status, delivery, retry_after: None },
+                    NodeEvent::CommitStatusSent { number: index, status, delivery, retry_after: None },
                 );
             }
             SimEvent::WatchdogArmed { host, daemon_id, facts } => {
-                self.deliver_event(host, daemon_id, Event::WatchdogArmed(Ok(facts)));
+                self.deliver_event(host, daemon_id, NodeEvent::WatchdogArmed(Ok(facts)));
             }
             SimEvent::WatchdogFires { host, boot, pet_serial } => self.fire_watchdog(host, boot, pet_serial),
             SimEvent::Boot { host, boot } => self.boot_machine(host, boot),

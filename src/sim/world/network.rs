@@ -7,7 +7,7 @@ use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use hafen_heartbeat::contacts::HeartbeatTable;
 use hafen_heartbeat::datagram::Heartbeat;
 use hafen_model::{BootId, FailureDetection, NodeId};
-use hafen_reconcile::{ContactSnapshot, Event, ProgressSnapshot, RetirementReason};
+use hafen_reconcile::{ContactSnapshot, NodeEvent, ProgressSnapshot, RetirementReason};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -135,8 +135,11 @@ impl Sim {
             self.read_inbox(host);
             let lease = self.lease_event(host);
             let (contacts, progress) = self.heartbeat_snapshots(host);
-            let mut events =
-                vec![Event::Leadership(self.leadership(host)), Event::LogProgress(progress), Event::Contacts(contacts)];
+            let mut events = vec![
+                NodeEvent::Leadership(self.leadership(host)),
+                NodeEvent::LogProgress(progress),
+                NodeEvent::Contacts(contacts),
+            ];
             if self.has_watchdogs {
                 events.extend(lease);
                 events.extend(self.leadership_confirmation(host));
@@ -148,14 +151,14 @@ impl Sim {
     }
 
     /// The event that tells a daemon that its watchdog lease was renewed. `None` if the lease is unchanged.
-    fn lease_event(&mut self, host: usize) -> Option<Event> {
+    fn lease_event(&mut self, host: usize) -> Option<NodeEvent> {
         let daemon = self.hosts[host].daemon.as_mut()?;
         let sent_at = daemon.heartbeat_table.contacts().lease_start?;
         if daemon.last_lease_start == Some(sent_at) {
             return None;
         }
         daemon.last_lease_start = Some(sent_at);
-        Some(Event::LeaseRenewed { sent_at })
+        Some(NodeEvent::LeaseRenewed { sent_at })
     }
 
     /// Makes a daemon read the heartbeats that have arrived.

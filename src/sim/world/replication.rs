@@ -7,7 +7,7 @@ use super::agents::{ServiceId, claim_runs_service, instance_service_id, resource
 use super::{HEARTBEAT_INTERVAL_MS, Sim, SimEvent};
 use crate::check::Invariant;
 use hafen_model::{ActionKind, AgentRequest, ResourceId, Role};
-use hafen_reconcile::Event;
+use hafen_reconcile::NodeEvent;
 use hafen_state::{Command, Membership, STRICT_LEVEL};
 use std::collections::BTreeMap;
 
@@ -171,7 +171,7 @@ impl Sim {
         let replica = self.database(&service_id).replica(host);
         let delay =
             if replica.sync_check_hangs && replica.lags_until > now { 3_000 } else { self.rng.range(10, 1_200) };
-        let event = Box::new(Event::SyncChecked { resource, in_sync: Some(is_in_sync) });
+        let event = Box::new(NodeEvent::SyncChecked { resource, in_sync: Some(is_in_sync) });
         self.enqueue(delay, SimEvent::DeliverEvent { host, daemon_id, event });
     }
 

@@ -8,7 +8,7 @@
 
 use super::{Sim, SimEvent};
 use hafen_model::{WatchdogInfo, WatchdogKind};
-use hafen_reconcile::Event;
+use hafen_reconcile::NodeEvent;
 use std::time::Duration;
 
 /// An armed watchdog.
@@ -67,13 +67,13 @@ impl Sim {
 
     /// The event that confirms a host's leadership, with the newest heartbeats that the host has received. `None`
     /// unless the host leads and reaches a majority.
-    pub fn leadership_confirmation(&self, host: usize) -> Option<Event> {
+    pub fn leadership_confirmation(&self, host: usize) -> Option<NodeEvent> {
         if self.log.leader != Some(host) || !self.has_majority(host) {
             return None;
         }
         let daemon = self.hosts[host].daemon.as_ref()?;
         let started_at = self.hosts[host].monotonic_clock(self.now);
-        Some(Event::LeadershipConfirmed {
+        Some(NodeEvent::LeadershipConfirmed {
             term: self.log.term,
             started_at,
             heartbeats: daemon.heartbeat_table.contacts().newest_beats(),

@@ -100,7 +100,7 @@ impl SignaturePolicy {
 
 /// The signature rules of a revision's manifests, and the place where its Cluster document is written.
 #[derive(Debug, Clone, Copy)]
-pub struct PushedRules<'a> {
+pub struct RevisionSignatureRules<'a> {
     pub rules: &'a [SignatureRule],
     pub cluster: Option<&'a Origin>,
 }
@@ -114,7 +114,11 @@ impl Repo {
     /// # Errors
     ///
     /// A file of signers is missing, too large or not text.
-    pub fn load_policy(&self, revision: &Revision, rules: PushedRules<'_>) -> Result<SignaturePolicy, SourceError> {
+    pub fn load_policy(
+        &self,
+        revision: &Revision,
+        rules: RevisionSignatureRules<'_>,
+    ) -> Result<SignaturePolicy, SourceError> {
         let mut policy = SignaturePolicy::default();
         if rules.rules.is_empty() {
             return Ok(policy);
@@ -162,9 +166,9 @@ impl Repo {
     pub fn check_signatures(
         &self,
         target: Option<&Revision>,
-        target_rules: PushedRules<'_>,
+        target_rules: RevisionSignatureRules<'_>,
         tip: &Revision,
-        tip_rules: PushedRules<'_>,
+        tip_rules: RevisionSignatureRules<'_>,
     ) -> Result<Option<String>, SourceError> {
         let refusal = self.signature_refusal(target, target_rules, tip, tip_rules)?;
         Ok(refusal.map(|refusal| refusal.to_string()))
@@ -173,9 +177,9 @@ impl Repo {
     fn signature_refusal(
         &self,
         target: Option<&Revision>,
-        target_rules: PushedRules<'_>,
+        target_rules: RevisionSignatureRules<'_>,
         tip: &Revision,
-        tip_rules: PushedRules<'_>,
+        tip_rules: RevisionSignatureRules<'_>,
     ) -> Result<Option<SignatureRefusal>, SourceError> {
         let mut target_policy = SignaturePolicy::default();
         if let Some(target) = target {

@@ -1,6 +1,6 @@
 //! Tests of fetches by url, and of hints about local commits.
 
-use super::super::{SourceError, watch_local};
+use super::super::{SourceError, watch_local_repo};
 use super::{GitFixture, git};
 use std::os::unix::fs::PermissionsExt;
 use std::time::{Duration, Instant};
@@ -95,8 +95,8 @@ fn a_commit_in_a_local_repository_is_a_hint() {
     world.commit("first");
     let (sender, mut hints) = tokio::sync::mpsc::channel(1);
     let path = world.work_dir().to_str().unwrap().to_owned();
-    let watch = watch_local(&path, sender.clone()).unwrap().unwrap();
-    assert!(watch_local("https://localhost/x.git", sender).unwrap().is_none());
+    let watch = watch_local_repo(&path, sender.clone()).unwrap().unwrap();
+    assert!(watch_local_repo("https://localhost/x.git", sender).unwrap().is_none());
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
     let mut receives_hint = |within| {
         runtime.block_on(async { tokio::time::timeout(within, hints.recv()).await.is_ok_and(|hint| hint.is_some()) })

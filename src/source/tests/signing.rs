@@ -1,6 +1,6 @@
 //! Tests of the rules about signatures, with commits that the real git, ssh-keygen and gpg have signed.
 
-use super::super::{PushedRules, Repo, SignatureStatus};
+use super::super::{Repo, RevisionSignatureRules, SignatureStatus};
 use super::{GitFixture, combined_output, git, isolated_command};
 use hafen_model::{Origin, Revision, SignatureKind, SignatureRule, Signers};
 use std::path::{Path, PathBuf};
@@ -78,7 +78,7 @@ impl SigningFixture {
         tip_rules: &[SignatureRule],
     ) -> Option<String> {
         let origin = Origin { file: CLUSTER_FILE.into(), line: 1, column: 1 };
-        let pushed_rules = |rules| PushedRules { rules, cluster: Some(&origin) };
+        let pushed_rules = |rules| RevisionSignatureRules { rules, cluster: Some(&origin) };
         let (target, target_rules) =
             current.map_or((None, &[][..]), |(target, target_rules)| (Some(target), target_rules));
         self.repo().check_signatures(target, pushed_rules(target_rules), tip, pushed_rules(tip_rules)).unwrap()
@@ -418,7 +418,7 @@ fn openpgp_signatures_count_unless_their_key_is_unlisted_expired_or_revoked() {
     let repo = fixture.repo();
     let signature_with = |signers: Signers| {
         let rules = policy(signers);
-        let policy = repo.load_policy(&start, PushedRules { rules: &rules, cluster: None }).unwrap();
+        let policy = repo.load_policy(&start, RevisionSignatureRules { rules: &rules, cluster: None }).unwrap();
         repo.commit_signature(&by_ada, &policy, Duration::from_secs(20)).unwrap()
     };
     let SignatureStatus::Good(signer) = signature_with(keys(&[&ada])) else { panic!("it is good") };

@@ -1,7 +1,7 @@
 //! `hafen cleanup`: clears failures, so that the cluster tries again.
 
 use crate::apply::ApplyContext;
-use crate::{EventKind, InvalidatedBy, Refusal, State};
+use crate::{EventKind, FileReportInvalidation, Refusal, State};
 use hafen_model::{NodeId, ResourceId};
 
 /// The records that one cleanup covers.
@@ -44,7 +44,7 @@ impl State {
         let removed_count = record_count_before - self.history.len() - self.halted.len();
         self.fenced_for_stop.retain(|name, _| !scope.covers_resource(name));
         let cleaned_count = removed_count + self.unblock_claims(&scope);
-        self.invalidate_file_reports(InvalidatedBy::Cleanup, |file_set, node| {
+        self.invalidate_file_reports(FileReportInvalidation::Cleanup, |file_set, node| {
             scope.covers(&file_set.name().into(), node)
         });
         // Probe again: the operator may have repaired the service.

@@ -4,7 +4,7 @@
 //! the new definition, while the claim still refers to the old one. After a success, the claim refers to the new one.
 //! After any other result, the instance is stopped with the old definition, and the next start uses the new one.
 
-use crate::{Claim, ClaimKey, InvalidatedBy, Phase, Refusal, State};
+use crate::{Claim, ClaimKey, FileReportInvalidation, Phase, Refusal, State};
 use hafen_model::{Digest, InstanceDefinition, ReloadSupport};
 use std::sync::Arc;
 
@@ -39,7 +39,7 @@ impl State {
             return Err(Refusal::not_allowed(format!("{key} has nothing to take over in place")));
         };
         self.reloads.insert(key.clone(), digest);
-        self.invalidate_file_reports(InvalidatedBy::Reload, |file_set, node| {
+        self.invalidate_file_reports(FileReportInvalidation::Reload, |file_set, node| {
             file_set.resource() == Some(&key.instance.resource) && *node == key.node
         });
         Ok(())

@@ -46,8 +46,8 @@ impl State {
             Some(kind) => self.record_failure(ctx, report, kind),
         }
         // A failed promotion with `onFail: Ignore` counts as a success, because the instance may accept writes.
-        let counts_as_success =
-            failure_kind.is_none() || (report.action == ActionKind::Promote && self.is_running_steadily(&key.instance));
+        let counts_as_success = failure_kind.is_none()
+            || (report.action == ActionKind::Promote && self.is_instance_running_and_idle(&key.instance));
         if counts_as_success && let Some(spec) = self.spec().cloned() {
             self.record_role_change(&spec, key, report.action);
         }

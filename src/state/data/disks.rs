@@ -90,14 +90,14 @@ pub enum DiskReplicaState {
 
 /// Why no guest may start from a replica of a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum UnusableReason {
+pub enum DiskUnusableReason {
     Behind,
     WaitsForPeer,
     NotSynced,
     Down,
 }
 
-impl UnusableReason {
+impl DiskUnusableReason {
     /// The reason as a phrase, such as "is behind". It completes a sentence about the disk replica.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -109,7 +109,7 @@ impl UnusableReason {
     }
 }
 
-impl std::fmt::Display for UnusableReason {
+impl std::fmt::Display for DiskUnusableReason {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(self.as_str())
     }
@@ -244,9 +244,9 @@ impl DiskRecord {
     }
 
     /// Why no guest may start from the disk replica on this node. None if the replica is usable.
-    pub fn unusable_reason(&self, node: &NodeId) -> Option<UnusableReason> {
+    pub fn unusable_reason(&self, node: &NodeId) -> Option<DiskUnusableReason> {
         if self.behind.contains_key(node) {
-            return Some(UnusableReason::Behind);
+            return Some(DiskUnusableReason::Behind);
         }
         if !self.created || !self.place.is_drbd_pair() {
             return None;
@@ -254,9 +254,9 @@ impl DiskRecord {
         match self.copies.get(node)?.state {
             DiskReplicaState::Current => None,
             DiskReplicaState::Unsure if self.is_peer_behind(node) => None,
-            DiskReplicaState::Unsure => Some(UnusableReason::WaitsForPeer),
-            DiskReplicaState::Partial => Some(UnusableReason::NotSynced),
-            DiskReplicaState::Down => Some(UnusableReason::Down),
+            DiskReplicaState::Unsure => Some(DiskUnusableReason::WaitsForPeer),
+            DiskReplicaState::Partial => Some(DiskUnusableReason::NotSynced),
+            DiskReplicaState::Down => Some(DiskUnusableReason::Down),
         }
     }
 

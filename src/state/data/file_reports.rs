@@ -49,7 +49,7 @@ pub struct FileReportRecord {
     pub since: LogIndex,
     /// The event that has made the report outdated, if any. The node must then report again.
     #[serde(rename = "voided")]
-    pub invalidated_by: Option<InvalidatedBy>,
+    pub invalidated_by: Option<FileReportInvalidation>,
     /// The resource that reads the file set. It is stored here when the `Files` manifest is removed from git.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ResourceId>,
@@ -65,7 +65,7 @@ impl FileReportRecord {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub enum InvalidatedBy {
+pub enum FileReportInvalidation {
     Reload,
     Cleanup,
     /// The resource was removed from git while it was unmanaged.
@@ -179,12 +179,12 @@ impl State {
     /// Makes the selected nodes report on the selected file sets again.
     pub(crate) fn invalidate_file_reports(
         &mut self,
-        cause: InvalidatedBy,
+        cause: FileReportInvalidation,
         is_selected: impl Fn(&FileSetId, &NodeId) -> bool,
     ) {
         for (file_set, records_by_node) in &mut self.file_reports {
             for (node, record) in records_by_node {
-                if record.invalidated_by != Some(InvalidatedBy::Abandoned) && is_selected(file_set, node) {
+                if record.invalidated_by != Some(FileReportInvalidation::Abandoned) && is_selected(file_set, node) {
                     record.since = self.index;
                     record.invalidated_by = Some(cause);
                 }

@@ -207,7 +207,7 @@ impl State {
 
     /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
     /// the log index of the oldest such doubt. A monitor that finds the primary alive confirms the doubt.
-    pub fn unsettled_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
+    pub fn oldest_sync_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
         let oldest_doubt_index =
             self.primaries.get(resource)?.unresolved_doubts().map(|(_, doubted_at)| doubted_at).min()?;
@@ -342,7 +342,7 @@ impl State {
     pub(crate) fn confirm_sync_doubts(&mut self, ctx: &mut ApplyContext<'_>, report: &OpReport) {
         let resource = &report.key.instance.resource;
         let was_primary_alive = match report.action {
-            ActionKind::Monitor => self.unsettled_doubt(&report.key).is_some(),
+            ActionKind::Monitor => self.oldest_sync_doubt(&report.key).is_some(),
             ActionKind::Demote => self.claims.get(&report.key).is_some_and(|claim| claim.failure.is_none()),
             _ => false,
         };

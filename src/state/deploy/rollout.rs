@@ -126,7 +126,7 @@ impl Rollout {
     }
 
     /// The rolled-back commit whose manifests are equivalent to this spec, if there is one.
-    pub fn matching_hold(&self, spec: &Spec) -> Option<&HeldRevision> {
+    pub fn matching_held_revision(&self, spec: &Spec) -> Option<&HeldRevision> {
         if self.held.is_empty() {
             return None;
         }
@@ -325,7 +325,7 @@ impl State {
             return Ok(());
         };
         if self.feature_level >= STRICT_LEVEL {
-            self.check_followable(last_good)?;
+            self.check_acceptable_as_target(last_good)?;
         }
         self.roll_back(ctx, reason, "hafen")
     }
@@ -373,7 +373,7 @@ impl State {
     ) -> Result<(), Refusal> {
         self.check_target(from)?;
         if let Some(last_good) = self.last_good_spec() {
-            self.check_followable(last_good)?;
+            self.check_acceptable_as_target(last_good)?;
         }
         self.roll_back(ctx, reason, actor)
     }

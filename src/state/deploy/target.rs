@@ -44,10 +44,10 @@ impl State {
             return Err(Refusal::NotAllowed { reason });
         }
         let spec = self.uploaded_spec(digest)?;
-        if let Some(held) = self.rollout.matching_hold(&spec) {
+        if let Some(held) = self.rollout.matching_held_revision(&spec) {
             return Err(Refusal::Held { revision: held.revision.clone(), reason: held.reason.clone() });
         }
-        self.check_followable(&spec)?;
+        self.check_acceptable_as_target(&spec)?;
         self.uploads.remove(&digest);
         let previous_revision = self.target.as_ref().map(|target| target.revision.clone());
         let accepted = AcceptedTarget { revision: revision.clone(), digest, by: actor.to_owned(), is_rollback: false };
@@ -58,7 +58,7 @@ impl State {
     }
 
     /// Refuses a spec that would harm a guest, or would lose a record of a renamed resource.
-    pub fn check_followable(&self, next_spec: &Spec) -> Result<(), Refusal> {
+    pub fn check_acceptable_as_target(&self, next_spec: &Spec) -> Result<(), Refusal> {
         if let Some(error) = self.guest_change_refusal(next_spec) {
             return Err(Refusal::not_allowed(error));
         }
@@ -122,7 +122,7 @@ impl State {
                     used_file_sets.insert(id.clone());
                 }
             }
-            self.invalidate_file_reports(crate::InvalidatedBy::Abandoned, |file_set, node| {
+            self.invalidate_file_reports(crate::FileReportInvalidation::Abandoned, |file_set, node| {
                 used_file_sets.contains(file_set) && *node == key.node
             });
             let text = format!("{key} is left as it is: it was unmanaged, and is not in git any more");

@@ -81,7 +81,7 @@ impl State {
 
     /// Whether another machine may join under this node name. That is the case if the previous machine has left, is
     /// proven off, or never joined.
-    pub fn is_vacant(&self, name: &NodeId) -> bool {
+    pub fn is_node_name_vacant(&self, name: &NodeId) -> bool {
         self.nodes.get(name).is_none_or(|node| match node.membership {
             Membership::Fenced => true,
             // A node that left holds a claim only if a probe found something running there.
@@ -93,7 +93,7 @@ impl State {
     /// Withdraws the admission of a node, so that another machine can take its name. The list of its ended boots stays.
     /// The new machine has an empty disk, so the old one must be removed from the Raft voters before it joins.
     pub(crate) fn apply_vacate(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
-        if !self.is_vacant(name) {
+        if !self.is_node_name_vacant(name) {
             return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });
         }
         if self.admitted.remove(name).is_none() {

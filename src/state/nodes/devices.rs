@@ -2,7 +2,7 @@
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{
-    DeviceVerdict, EventKind, FenceAttempt, FenceOutcome, LevelTrust, LevelTrustKey, Membership, Refusal,
+    DeviceVerdict, EventKind, FenceAttempt, FenceOutcome, FencingLevelTrust, FencingLevelTrustKey, Membership, Refusal,
     SECTIONS_LEVEL, State, UnusableDevice,
 };
 use hafen_model::{BootId, DeviceId, Digest, Incarnation, NodeId};
@@ -196,8 +196,8 @@ impl State {
             return true;
         }
         let Some(node) = self.nodes.get(&attempt.node) else { return false };
-        Self::level_digest(node, attempt.level).is_some_and(|digest| {
-            self.trust.contains_key(&LevelTrustKey { node: attempt.node.clone(), level: attempt.level, digest })
+        Self::fencing_level_digest(node, attempt.level).is_some_and(|digest| {
+            self.trust.contains_key(&FencingLevelTrustKey { node: attempt.node.clone(), level: attempt.level, digest })
         })
     }
 
@@ -211,7 +211,7 @@ impl State {
         reason: &str,
     ) -> Result<(), Refusal> {
         let node = self.known_node(node_name)?;
-        if Self::level_digest(node, level) != Some(digest) {
+        if Self::fencing_level_digest(node, level) != Some(digest) {
             return Err(Refusal::NotAllowed {
                 reason: format!("level {level} of {node_name} has other devices by now"),
             });
@@ -220,8 +220,8 @@ impl State {
         self.trust.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
-        let trust = LevelTrust { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
-        self.trust.insert(LevelTrustKey { node: node_name.clone(), level, digest }, trust);
+        let trust = FencingLevelTrust { by: actor.to_owned(), reason, at_ms: ctx.at_ms };
+        self.trust.insert(FencingLevelTrustKey { node: node_name.clone(), level, digest }, trust);
         ctx.emit_event(EventKind::FenceCheck, Some(node_name), None, text);
         Ok(())
     }
@@ -236,11 +236,13 @@ impl State {
         let proven_levels: Vec<u32> =
             self.attempts_that_read_off(node_name, previous_boot).map(|attempt| attempt.level).collect();
         for level in proven_levels {
-            let Some(digest) = self.nodes.get(node_name).and_then(|node| Self::level_digest(node, level)) else {
+            let Some(digest) = self.nodes.get(node_name).and_then(|node| Self::fencing_level_digest(node, level))
+            else {
                 continue;
             };
-            let trust = LevelTrust { by: "a fencing that worked".into(), reason: String::new(), at_ms: ctx.at_ms };
-            self.trust.insert(LevelTrustKey { node: node_name.clone(), level, digest }, trust);
+            let trust =
+                FencingLevelTrust { by: "a fencing that worked".into(), reason: String::new(), at_ms: ctx.at_ms };
+            self.trust.insert(FencingLevelTrustKey { node: node_name.clone(), level, digest }, trust);
         }
     }
 

@@ -163,7 +163,7 @@ impl State {
         self.distrust_replicas_after_recover(ctx, surviving_node);
         for name in nodes_off {
             let Some(node) = self.nodes.get(name) else { continue };
-            if self.is_vacant(name) {
+            if self.is_node_name_vacant(name) {
                 continue;
             }
             let boot = node.incarnation.boot.clone();
@@ -297,7 +297,7 @@ impl State {
             }
             // Somebody may have migrated the service by hand just before the node was lost, so all nodes must probe it
             // again.
-            if self.feature_level >= SECTIONS_LEVEL && self.may_be_elsewhere(&claim) {
+            if self.feature_level >= SECTIONS_LEVEL && self.may_be_on_other_node(&claim) {
                 self.require_reprobe(&key.instance.resource);
             }
         }

@@ -114,7 +114,7 @@ impl State {
             }
             return Ok(());
         }
-        if !self.is_vacant(name) {
+        if !self.is_node_name_vacant(name) {
             return Err(Refusal::OldBootCounts { node: name.clone(), boot: node.incarnation.boot.clone() });
         }
         Ok(())

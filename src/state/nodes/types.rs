@@ -160,7 +160,7 @@ pub enum SwitchOnState {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct LevelTrustKey {
+pub struct FencingLevelTrustKey {
     pub node: NodeId,
     pub level: u32,
     /// The digest of the agents and non-secret parameters of the fencing level's devices.
@@ -168,7 +168,7 @@ pub struct LevelTrustKey {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LevelTrust {
+pub struct FencingLevelTrust {
     pub by: String,
     /// How the operator knows that the fencing level works. Empty if a successful fencing proved it.
     pub reason: String,

@@ -212,7 +212,7 @@ fn untested_levels_do_not_count_where_tests_are_required() {
     let attempt = case.fence("n3", "n1");
     case.report_fence_result(attempt, FenceOutcome::Off).unwrap();
     assert_eq!(case.state.claims.len(), 1);
-    let digest = State::level_digest(&case.state.nodes["n3"], 0).unwrap();
+    let digest = State::fencing_level_digest(&case.state.nodes["n3"], 0).unwrap();
     let trust =
         |digest| Command::Trust { node: "n3".into(), level: 0, digest, by: "ann".into(), reason: "seen".into() };
     assert!(case.try_apply(trust(Digest::of(b"other"))).is_err());
@@ -288,10 +288,10 @@ fn a_fence_request_outlives_a_failed_attempt() {
 #[test]
 fn the_reason_for_trusting_a_level_is_stored_and_truncated() {
     let mut case = StateFixture::new();
-    let digest = State::level_digest(&case.state.nodes["n3"], 0).unwrap();
+    let digest = State::fencing_level_digest(&case.state.nodes["n3"], 0).unwrap();
     let (by, reason) = ("ann".to_owned(), "pulled the plug".repeat(100));
     case.apply_ok(Command::Trust { node: "n3".into(), level: 0, digest, by, reason });
-    let key = LevelTrustKey { node: "n3".into(), level: 0, digest };
+    let key = FencingLevelTrustKey { node: "n3".into(), level: 0, digest };
     assert_eq!(case.state.trust[&key].reason.len(), 300, "bounded");
 }
 

@@ -77,7 +77,7 @@ fn a_partly_synced_replica_is_never_accepted() {
     }
     assert_eq!(
         ["n1", "n2"].map(|node| case.state.disks["root"].unusable_reason(&node.into())),
-        [Some(UnusableReason::Behind), None]
+        [Some(DiskUnusableReason::Behind), None]
     );
 }
 

@@ -92,7 +92,7 @@ fn a_failed_migration_resumes_on_the_source_once_a_probe_finds_it_running() {
     probe_source(&mut case, MonitorResult::Running);
     let source = case.claim_at("db@n1");
     assert_eq!((source.phase, &source.failure), (Phase::Running, &None));
-    assert!(case.claim_at("db@n2").never_arrived());
+    assert!(case.claim_at("db@n2").migration_never_arrived());
     assert_eq!(case.state.history[&claim_key("db@n1")].fail_count, 0, "it is the move that failed");
     case.release("db@n2").unwrap();
 }
@@ -185,5 +185,5 @@ fn a_migration_that_never_began_resumes_without_a_probe() {
     let Command::Report(report) = case.report_command("db@n1", ActionKind::MigrateTo, 0, None) else { unreachable!() };
     case.apply_ok(Command::Report(OpReport { status: ExecStatus::NotRun, ..report }));
     assert_eq!((case.claim_at("db@n1").phase, &case.claim_at("db@n1").failure), (Phase::Running, &None));
-    assert!(case.claim_at("db@n2").never_arrived());
+    assert!(case.claim_at("db@n2").migration_never_arrived());
 }

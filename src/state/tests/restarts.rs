@@ -139,9 +139,9 @@ fn the_level_that_lied_is_trusted_no_more() {
         switch_on: SwitchOnState::NotWanted,
     };
     state.attempts.insert(AttemptId(1), attempt);
-    let key = |level| LevelTrustKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
+    let key = |level| FencingLevelTrustKey { node: node.clone(), level, digest: Digest::of(b"pdu") };
     for level in [0, 1] {
-        state.trust.insert(key(level), LevelTrust { by: "me".into(), reason: String::new(), at_ms: 0 });
+        state.trust.insert(key(level), FencingLevelTrust { by: "me".into(), reason: String::new(), at_ms: 0 });
     }
     contradict(&mut state).unwrap();
     assert!(!state.trust.contains_key(&key(0)));

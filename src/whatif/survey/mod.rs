@@ -397,7 +397,7 @@ impl<'a> LossSurvey<'a> {
 }
 
 /// Each component that can be lost, with the faults that simulate its loss.
-pub fn single_losses(spec: &Spec) -> Vec<(ClusterComponent, Vec<ScenarioFault>)> {
+pub fn single_component_losses(spec: &Spec) -> Vec<(ClusterComponent, Vec<ScenarioFault>)> {
     let options = SurveyOptions::all_kinds(1);
     let racks = nodes_by_rack(spec, &options);
     let mut losses = Vec::new();

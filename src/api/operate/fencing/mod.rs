@@ -219,7 +219,7 @@ fn prepare_trust(
     let mut commands = Vec::new();
     for level_index in 0..level_count {
         if level.is_none_or(|level| level == level_index)
-            && let Some(digest) = State::level_digest(node, level_index)
+            && let Some(digest) = State::fencing_level_digest(node, level_index)
         {
             let reason = request.reason.clone();
             commands.push(Command::Trust { node: name.clone(), level: level_index, digest, by: by.to_owned(), reason });

@@ -19,7 +19,7 @@ use super::{state_after, stopped_by_manifest};
 use crate::error::{ApiError, ErrorCode};
 use crate::types::Operation;
 use hafen_model::{InstanceId, NodeId, Reason, ResourceId, Role, Spec, Strength};
-use hafen_plan::{self as plan, Assignment, DryRun, ObstacleCause, PlacementObstacle, Verdict};
+use hafen_plan::{self as plan, DryRun, InstanceVerdict, ObstacleCause, PlacementObstacle, ProposedAssignment};
 use hafen_state::{Command, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -145,7 +145,7 @@ impl PreflightChecker<'_> {
     /// the resource, a move affects only the promoted instance.
     fn moved_instances<'p>(
         &self,
-        assignment: &'p Assignment,
+        assignment: &'p ProposedAssignment,
         name: &'p ResourceId,
     ) -> impl Iterator<Item = (String, &'p NodeId)> {
         let only_promoted = self.spec.files.decides_roles(name);
@@ -188,7 +188,7 @@ impl PreflightChecker<'_> {
         resource: &ResourceId,
         member: &ResourceId,
         to: &NodeId,
-        assignment: &Assignment,
+        assignment: &ProposedAssignment,
     ) -> ApiError {
         let obstacles = plan::obstacles_on_node(&self.spec, self.next_state, resource, to);
         if !obstacles.is_empty() {
@@ -201,16 +201,18 @@ impl PreflightChecker<'_> {
         let mut instances = assignment.placements.keys().filter(|id| &id.resource == member);
         let verdict = instances.next().and_then(|id| assignment.verdicts.get(id));
         let (reason, hint) = match verdict {
-            Some(Verdict::Blocked(Reason::Unmanaged)) => {
+            Some(InstanceVerdict::Blocked(Reason::Unmanaged)) => {
                 (Reason::Unmanaged.to_string(), "`hafen maintenance off` ends a maintenance".to_owned())
             }
-            Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => {
+            Some(InstanceVerdict::Blocked(reason) | InstanceVerdict::Wait(reason)) => {
                 (reason.to_string(), format!("`hafen why {member}`"))
             }
-            Some(Verdict::Keep | Verdict::Act) | None => match self.moved_instances(assignment, member).next() {
-                Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
-                None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
-            },
+            Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => {
+                match self.moved_instances(assignment, member).next() {
+                    Some((_, node)) => (format!("{node} is still the better node"), format!("`hafen why {member}`")),
+                    None => ("it is to be stopped".to_owned(), format!("`hafen why {member}`")),
+                }
+            }
         };
         unsafe_error(format!("{resource} would not go to {to}: {member}: {reason}")).hint(hint)
     }
@@ -330,7 +332,7 @@ impl PreflightChecker<'_> {
     /// Refuses to move a primary off a node if replicas would keep running, but none of them would be promoted.
     fn check_primaries_replaced(
         &self,
-        assignment: &Assignment,
+        assignment: &ProposedAssignment,
         resources: &BTreeSet<&ResourceId>,
         node: &NodeId,
         summary: &str,
@@ -394,7 +396,7 @@ impl PreflightChecker<'_> {
 
 /// Refuses an evacuation if one of these resources would stay on the node.
 fn check_all_leave(
-    assignment: &Assignment,
+    assignment: &ProposedAssignment,
     resources: &BTreeSet<&ResourceId>,
     node: &NodeId,
     summary: &str,
@@ -410,28 +412,28 @@ fn check_all_leave(
 }
 
 /// Why the planner leaves an instance where it is. `default` applies if nothing blocks or delays the instance.
-fn reason_to_stay(assignment: &Assignment, id: &InstanceId, default: &str) -> String {
+fn reason_to_stay(assignment: &ProposedAssignment, id: &InstanceId, default: &str) -> String {
     match assignment.verdicts.get(id) {
-        Some(Verdict::Blocked(reason) | Verdict::Wait(reason)) => reason.to_string(),
-        Some(Verdict::Keep | Verdict::Act) | None => default.to_owned(),
+        Some(InstanceVerdict::Blocked(reason) | InstanceVerdict::Wait(reason)) => reason.to_string(),
+        Some(InstanceVerdict::Keep | InstanceVerdict::Act) | None => default.to_owned(),
     }
 }
 
 /// Whether any instance of a resource has a node.
-fn is_placed(assignment: &Assignment, name: &ResourceId) -> bool {
+fn is_placed(assignment: &ProposedAssignment, name: &ResourceId) -> bool {
     placed_instances(assignment, name).next().is_some()
 }
 
 /// The instances of a resource that have a node, with the node.
 fn placed_instances<'a>(
-    assignment: &'a Assignment,
+    assignment: &'a ProposedAssignment,
     name: &'a ResourceId,
 ) -> impl Iterator<Item = (String, &'a NodeId)> {
     placed_instances_in_role(assignment, name, |_| true)
 }
 
 fn placed_instances_in_role<'a>(
-    assignment: &'a Assignment,
+    assignment: &'a ProposedAssignment,
     name: &'a ResourceId,
     accepts_role: impl Fn(Role) -> bool,
 ) -> impl Iterator<Item = (String, &'a NodeId)> {

@@ -10,7 +10,7 @@ use hafen_model::scenario::ScenarioFault;
 use hafen_model::{Digest, MonitorResult, Spec};
 use hafen_plan::PredictedOutage;
 use hafen_state::State;
-use hafen_whatif::{FaultSimulation, single_losses};
+use hafen_whatif::{FaultSimulation, single_component_losses};
 use std::collections::BTreeMap;
 
 /// Caches what would happen if one node, rack, link or fencing device were lost.
@@ -48,7 +48,7 @@ impl LossCache {
         if self.key != key {
             *self = Self { key, results: BTreeMap::new() };
         }
-        for (component, faults) in single_losses(spec) {
+        for (component, faults) in single_component_losses(spec) {
             let part = compat::component_label(&component);
             if let Some(loss) = self.results.get(&part) {
                 view.losses.push(loss.clone());

@@ -11,7 +11,7 @@ pub mod simulation;
 use crate::types::{EstimateBasis, EstimateView, Impact, OutageView, PlanView, PlannedAction, Unplaced, Untouched};
 use hafen_model::{Kind, PlanId, Reason, Resource, ResourceId, Role, Spec};
 use hafen_plan::{
-    self as plan, Assignment, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, TimeEstimate,
+    self as plan, EstimateSource, PredictedAction, PredictedKind, PredictedOutage, ProposedAssignment, TimeEstimate,
 };
 use hafen_state::{Command, Entry, Refusal, State};
 use std::collections::BTreeSet;
@@ -171,7 +171,7 @@ impl PlanViewBuilder<'_> {
 pub fn unplaced_instances(
     spec: &Spec,
     state: &State,
-    assignment: &Assignment,
+    assignment: &ProposedAssignment,
     location_of: impl Fn(&str) -> Option<String>,
 ) -> Vec<Unplaced> {
     let mut unplaced = Vec::new();

@@ -5,7 +5,7 @@
 use super::text;
 use crate::types::ProblemKind;
 use hafen_model::{NodeId, ResourceId, Spec};
-use hafen_state::{LevelTrustKey, Membership, PrimaryRecord, State};
+use hafen_state::{FencingLevelTrustKey, Membership, PrimaryRecord, State};
 
 /// After a start or a change of roles, a replica has this long to catch up before the status is degraded.
 const CATCH_UP_GRACE_MS: u64 = 15_000;
@@ -87,8 +87,8 @@ fn unproven_fencing(spec: &Spec, state: &State) -> Option<ProblemKind> {
     for (name, node) in state.nodes.iter().filter(|(_, node)| node.membership != Membership::Left) {
         let level_count = node.document.as_ref().map_or(0, |document| document.node.fencing.len()) as u32;
         for level in 0..level_count {
-            let Some(digest) = State::level_digest(node, level) else { continue };
-            if !state.trust.contains_key(&LevelTrustKey { node: name.clone(), level, digest }) {
+            let Some(digest) = State::fencing_level_digest(node, level) else { continue };
+            if !state.trust.contains_key(&FencingLevelTrustKey { node: name.clone(), level, digest }) {
                 untested_levels.push((name.clone(), level + 1));
             }
         }

@@ -6,7 +6,7 @@
 
 use crate::types::HeldUp;
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
-use hafen_plan::{self as plan, Verdict};
+use hafen_plan::{self as plan, InstanceVerdict};
 use hafen_state::{OverrideKind, OverrideScope, State};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -61,10 +61,14 @@ pub enum Remedy {
 }
 
 /// For each instance without a node: the command that would let it run again, if there is one.
-pub fn remedies(spec: &Spec, state: &State, verdicts: &BTreeMap<InstanceId, Verdict>) -> BTreeMap<InstanceId, Remedy> {
+pub fn remedies(
+    spec: &Spec,
+    state: &State,
+    verdicts: &BTreeMap<InstanceId, InstanceVerdict>,
+) -> BTreeMap<InstanceId, Remedy> {
     let mut unplaced = BTreeSet::new();
     for (instance, verdict) in verdicts {
-        if matches!(verdict, Verdict::Blocked(Reason::NoNode { .. })) {
+        if matches!(verdict, InstanceVerdict::Blocked(Reason::NoNode { .. })) {
             unplaced.insert(instance);
         }
     }

@@ -3,7 +3,7 @@
 use super::StatusInput;
 use crate::types::{AttemptOutcome, DeviceFault, DeviceView, FencingView, LevelView, TrustView};
 use hafen_model::{AttemptId, DeviceId, NodeId};
-use hafen_state::{FenceAttempt, FenceOutcome, LevelTrustKey, NodeState, State};
+use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelTrustKey, NodeState, State};
 use std::collections::BTreeSet;
 
 /// How many fencing attempts are shown. Older ones are in the events.
@@ -81,7 +81,7 @@ pub(super) fn level_views(state: &State, name: &NodeId, member: &NodeState) -> V
 }
 
 fn trust_view(state: &State, name: &NodeId, member: &NodeState, level: u32) -> Option<TrustView> {
-    let digest = State::level_digest(member, level)?;
-    let trust = state.trust.get(&LevelTrustKey { node: name.clone(), level, digest })?;
+    let digest = State::fencing_level_digest(member, level)?;
+    let trust = state.trust.get(&FencingLevelTrustKey { node: name.clone(), level, digest })?;
     Some(TrustView { by: trust.by.clone(), reason: trust.reason.clone(), at_ms: trust.at_ms })
 }

@@ -10,10 +10,10 @@ use hafen_model::{
     Reason, Revision, Role, Strength,
 };
 use hafen_plan as plan;
-use hafen_plan::Verdict::{Act, Blocked, Keep, Wait};
+use hafen_plan::InstanceVerdict::{Act, Blocked, Keep, Wait};
 use hafen_state::testing::TestCluster;
 use hafen_state::{
-    Alarm, Claim, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, LevelTrustKey, NodeState, Override,
+    Alarm, Claim, ClaimFailure, FailureKind, FenceAttempt, FenceOutcome, FencingLevelTrustKey, NodeState, Override,
     OverrideKind, OverrideScope, Phase, SwitchOnState,
 };
 use std::sync::Arc;
@@ -73,7 +73,7 @@ fn state() -> State {
 
 struct StatusContext {
     leader: Option<&'static str>,
-    verdicts: Vec<(&'static str, plan::Verdict)>,
+    verdicts: Vec<(&'static str, plan::InstanceVerdict)>,
     links: Vec<LinkView>,
     boots: BTreeMap<NodeId, BootId>,
     conditions: Vec<String>,
@@ -92,7 +92,7 @@ const DEFAULT_CONTEXT: StatusContext = StatusContext {
 };
 
 fn status_of(state: &State, context: StatusContext) -> StatusView {
-    let verdict = |(instance, verdict): (&str, plan::Verdict)| {
+    let verdict = |(instance, verdict): (&str, plan::InstanceVerdict)| {
         let instance: InstanceId = instance.parse().unwrap();
         (instance.clone(), verdicts::verdict_view(&instance, &verdict))
     };
@@ -576,9 +576,9 @@ fn fencing_levels_show_their_trust_and_a_quarantined_node_has_a_note() {
     let level = |state: &State| status_of(state, DEFAULT_CONTEXT).nodes[1].fencing.clone();
     let untested = LevelView { level: 1, devices: vec!["pdu-n2".into()], trust: None };
     assert_eq!(level(&state), [untested]);
-    let digest = State::level_digest(&state.nodes["n2"], 0).unwrap();
-    let trust = hafen_state::LevelTrust { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
-    state.trust.insert(LevelTrustKey { node: "n2".into(), level: 0, digest }, trust);
+    let digest = State::fencing_level_digest(&state.nodes["n2"], 0).unwrap();
+    let trust = hafen_state::FencingLevelTrust { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
+    state.trust.insert(FencingLevelTrustKey { node: "n2".into(), level: 0, digest }, trust);
     let expected = TrustView { by: "ann".into(), reason: "unplugged it".into(), at_ms: 7 };
     assert_eq!(level(&state)[0].trust, Some(expected));
 

@@ -145,14 +145,14 @@ fn losses_are_reported_with_the_lines_that_block_placement() {
 
 #[test]
 fn promises_that_do_not_hold_are_findings() {
-    let diagnostics = whatif::broken_promises(&load_spec(OVERPROMISING), &whatif::run_sequentially);
+    let diagnostics = whatif::find_broken_promises(&load_spec(OVERPROMISING), &whatif::run_sequentially);
     let file = SourceFile { path: "cluster.yaml".into(), bytes: OVERPROMISING.into() };
     expect_golden(
         "simulate-findings.txt",
         &crate::print::diagnostics::render(Default::default(), &diagnostics, &[], &[file], false),
     );
     let realistic = OVERPROMISING.replace("survive: 1", "survive: 0").replace("maxOutage: 2m", "maxOutage: 1h");
-    assert_eq!(whatif::broken_promises(&load_spec(&realistic), &whatif::run_sequentially), []);
+    assert_eq!(whatif::find_broken_promises(&load_spec(&realistic), &whatif::run_sequentially), []);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn a_never_placed_resource_is_reported_in_every_mode() {
     assert!(output.contains(text::NEVER_PLACED_TITLE) && !output.contains("everything has a home"), "{output}");
     let outages = outages::outages_view(&lab).outages;
     assert!(outages.iter().all(|outage| !outage.allowed && outage.fails.total_ms.is_none()), "{outages:#?}");
-    let diagnostics = whatif::broken_promises(&lab, &whatif::run_sequentially);
+    let diagnostics = whatif::find_broken_promises(&lab, &whatif::run_sequentially);
     let message = "tape has no home, although nothing is lost: Location tape-is-in-n1 keeps tape off n1";
     assert!(diagnostics.iter().any(|diagnostic| diagnostic.message.contains(message)), "{diagnostics:#?}");
 

@@ -1,7 +1,7 @@
 //! One node checks the fencing devices of the others.
 
 use super::*;
-use crate::{ContactSnapshot, Effect, Event, Node, PeerContact, ReconcilerConfig};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent, PeerContact, ReconcilerConfig};
 use hafen_state::testing::{TestCluster, incarnation};
 use hafen_state::{JoinInfo, State, Target, UnusableDevice};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn node(state: State) -> Node {
     let facts = JoinInfo { addresses: Vec::new(), port: 7443, version: "0".into(), feature_level: 1, recipient: None };
     let mut node =
         Node::new(ReconcilerConfig { node: "n1".into(), incarnation: incarnation("n1"), facts, cores: 2 }, START);
-    node.step(START, 0, Event::Committed(Arc::new(state)));
+    node.step(START, 0, NodeEvent::Committed(Arc::new(state)));
     node
 }
 
@@ -53,8 +53,8 @@ fn reported_errors(effects: &[Effect]) -> Vec<Option<String>> {
     errors.collect()
 }
 
-fn check_finished(reading: PowerReading) -> Event {
-    Event::DeviceChecked { device: "pdu-n2".into(), reading }
+fn check_finished(reading: PowerReading) -> NodeEvent {
+    NodeEvent::DeviceChecked { device: "pdu-n2".into(), reading }
 }
 
 const MINUTE: Duration = Duration::from_secs(61);
@@ -63,16 +63,16 @@ const MINUTE: Duration = Duration::from_secs(61);
 fn node_checks_devices_of_other_nodes_on_schedule() {
     let mut node = node(two_node_state(|_| {}));
     assert!(node.next_wake().is_some_and(|at| at > START && at <= START + MINUTE), "{:?}", node.next_wake());
-    let first = started_checks(&node.step(START + MINUTE, 0, Event::Tick));
+    let first = started_checks(&node.step(START + MINUTE, 0, NodeEvent::Tick));
     assert_eq!(first, [("pdu-n2".into(), "n2".into())], "its own device is no business of its own");
-    assert!(started_checks(&node.step(START + MINUTE * 3, 0, Event::Tick)).is_empty(), "one at a time");
+    assert!(started_checks(&node.step(START + MINUTE * 3, 0, NodeEvent::Tick)).is_empty(), "one at a time");
     assert!(
         reported_errors(&node.step(START + MINUTE * 3, 7, check_finished(PowerReading::On))).is_empty(),
         "as before: nothing is written"
     );
     assert_eq!(node.device_check_results()["pdu-n2"], DeviceCheckResult { at_ms: 7, error: None });
-    assert!(started_checks(&node.step(START + MINUTE * 3 + Duration::from_secs(59), 0, Event::Tick)).is_empty());
-    assert_eq!(started_checks(&node.step(START + MINUTE * 4, 0, Event::Tick)).len(), 1);
+    assert!(started_checks(&node.step(START + MINUTE * 3 + Duration::from_secs(59), 0, NodeEvent::Tick)).is_empty());
+    assert_eq!(started_checks(&node.step(START + MINUTE * 4, 0, NodeEvent::Tick)).len(), 1);
 }
 
 #[test]
@@ -80,10 +80,10 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
     let mut world = TestCluster::new(&["n1", "n2", "n3"]);
     world.spec.nodes.values_mut().for_each(|node| node.fencing = vec![vec!["pdu-n2".into()]]);
     let mut node = node(state_with_target(&world));
-    let only_n3 = node.step(START, 5, Event::CheckDevicesNow { node: Some("n3".into()) });
+    let only_n3 = node.step(START, 5, NodeEvent::CheckDevicesNow { node: Some("n3".into()) });
     assert_eq!(started_checks(&only_n3), [("pdu-n2".into(), "n3".into())], "before its time");
     assert!(
-        started_checks(&node.step(START, 6, Event::CheckDevicesNow { node: None })).is_empty(),
+        started_checks(&node.step(START, 6, NodeEvent::CheckDevicesNow { node: None })).is_empty(),
         "one session at a time"
     );
     assert_eq!(
@@ -99,7 +99,7 @@ fn operator_request_checks_every_target_of_a_device_at_once() {
     let answers: Vec<(u64, DeviceVerdict)> =
         node.device_answers().into_values().map(|answer| (answer.began_ms, answer.verdict)).collect();
     assert_eq!(answers, [(7, DeviceVerdict::Usable), (8, DeviceVerdict::Usable)]);
-    assert!(started_checks(&node.step(START, 10, Event::Tick)).is_empty(), "that was all");
+    assert!(started_checks(&node.step(START, 10, NodeEvent::Tick)).is_empty(), "that was all");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn only_changed_verdicts_are_proposed() {
         world.state.nodes.get_mut("n1").unwrap().bad_devices.insert("pdu-n2".into(), bad);
     });
     let mut healthy_node = node(two_node_state(|_| {}));
-    healthy_node.step(START + MINUTE, 0, Event::Tick);
+    healthy_node.step(START + MINUTE, 0, NodeEvent::Tick);
     assert_eq!(
         reported_errors(&healthy_node.step(
             START + MINUTE,
@@ -120,10 +120,10 @@ fn only_changed_verdicts_are_proposed() {
     );
     let mut failing_node = node(failing);
     assert!(
-        reported_errors(&failing_node.step(START, 0, Event::Tick)).is_empty(),
+        reported_errors(&failing_node.step(START, 0, NodeEvent::Tick)).is_empty(),
         "not checked again yet: it still counts"
     );
-    failing_node.step(START + MINUTE, 0, Event::Tick);
+    failing_node.step(START + MINUTE, 0, NodeEvent::Tick);
     assert!(
         reported_errors(&failing_node.step(
             START + MINUTE,
@@ -132,7 +132,7 @@ fn only_changed_verdicts_are_proposed() {
         ))
         .is_empty()
     );
-    failing_node.step(START + MINUTE * 3, 0, Event::Tick);
+    failing_node.step(START + MINUTE * 3, 0, NodeEvent::Tick);
     assert_eq!(reported_errors(&failing_node.step(START + MINUTE * 3, 0, check_finished(PowerReading::On))), [None]);
 }
 
@@ -144,7 +144,7 @@ fn bad_verdict_is_withdrawn_when_checks_are_disabled() {
         world.spec.devices.get_mut("pdu-n2").unwrap().check = Duration::ZERO;
     });
     let mut node = node(State::default());
-    assert_eq!(reported_errors(&node.step(START, 0, Event::Committed(Arc::new(unchecked)))), [None]);
+    assert_eq!(reported_errors(&node.step(START, 0, NodeEvent::Committed(Arc::new(unchecked)))), [None]);
 }
 
 #[test]
@@ -155,13 +155,13 @@ fn device_is_not_checked_during_a_fencing_attempt() {
     });
     fencing_state.attempts.values_mut().for_each(|attempt| attempt.executor.counter = 9);
     let mut node = node(fencing_state.clone());
-    assert!(started_checks(&node.step(START + MINUTE, 0, Event::Tick)).is_empty());
+    assert!(started_checks(&node.step(START + MINUTE, 0, NodeEvent::Tick)).is_empty());
     fencing_state.attempts.clear();
     fencing_state.index.0 += 1;
-    assert_eq!(started_checks(&node.step(START + MINUTE, 0, Event::Committed(Arc::new(fencing_state)))).len(), 1);
+    assert_eq!(started_checks(&node.step(START + MINUTE, 0, NodeEvent::Committed(Arc::new(fencing_state)))).len(), 1);
 }
 
-fn contacts_event(sent: u64, echoed: u64) -> Event {
+fn contacts_event(sent: u64, echoed: u64) -> NodeEvent {
     let contact = PeerContact {
         boot: incarnation("n2").boot,
         age: Duration::ZERO,
@@ -169,7 +169,7 @@ fn contacts_event(sent: u64, echoed: u64) -> Event {
         other_boots: BTreeMap::new(),
         reports: BTreeMap::new(),
     };
-    Event::Contacts(ContactSnapshot { last_sent_seq: sent, peers: BTreeMap::from([("n2".into(), contact)]) })
+    NodeEvent::Contacts(ContactSnapshot { last_sent_seq: sent, peers: BTreeMap::from([("n2".into(), contact)]) })
 }
 
 fn proposed_verdicts(effects: &[Effect]) -> Vec<DeviceVerdict> {
@@ -189,7 +189,7 @@ fn device_that_reads_off_for_a_live_node_is_distrusted() {
     let mut node = node(two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL));
     node.step(START, 0, contacts_event(100, 100));
     assert_eq!(
-        started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Tick)).len(),
+        started_checks(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick)).len(),
         1,
         "soon, before it is needed"
     );
@@ -211,7 +211,7 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
     let mut node = node(cluster_state.clone());
     let mut at = START + MAX_FIRST_CHECK_DELAY;
     node.step(START, 0, contacts_event(100, 100));
-    node.step(at, 0, Event::Tick);
+    node.step(at, 0, NodeEvent::Tick);
     node.step(at, 0, check_finished(PowerReading::Off));
     at += Duration::from_secs(1);
     let verdicts = proposed_verdicts(&node.step(at, 0, contacts_event(200, 200)));
@@ -219,13 +219,13 @@ fn distrusted_device_stays_distrusted_until_it_reads_on() {
     cluster_state.distrusted_devices.entry("n1".into()).or_default().insert("pdu-n2".into(), reason.clone());
     cluster_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
     cluster_state.index.0 += 1;
-    node.step(at, 0, Event::Committed(Arc::new(cluster_state)));
-    let effects = node.step(at + MINUTE, 0, Event::Tick);
+    node.step(at, 0, NodeEvent::Committed(Arc::new(cluster_state)));
+    let effects = node.step(at + MINUTE, 0, NodeEvent::Tick);
     assert_eq!(started_checks(&effects).len(), 1);
     let verdict = |node: &Node| node.device_checks().devices["pdu-n2"].verdict(&node.context().state);
     node.step(at + MINUTE, 0, check_finished(PowerReading::Off));
     assert_eq!(verdict(&node), Some(DeviceVerdict::Distrusted(reason.clone())));
-    node.step(at + MINUTE * 3, 0, Event::Tick);
+    node.step(at + MINUTE * 3, 0, NodeEvent::Tick);
     node.step(at + MINUTE * 3, 0, check_finished(PowerReading::On));
     assert_eq!(verdict(&node), Some(DeviceVerdict::Usable), "it reads on");
 }
@@ -235,12 +235,12 @@ fn off_reading_is_accepted_if_the_node_is_lost_meanwhile() {
     let healthy_state = two_node_state(|world| world.state.feature_level = SECTIONS_LEVEL);
     let mut node = node(healthy_state.clone());
     node.step(START, 0, contacts_event(100, 100));
-    node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Tick);
+    node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Tick);
     node.step(START + MAX_FIRST_CHECK_DELAY, 0, check_finished(PowerReading::Off));
     let mut suspect_state = healthy_state;
     suspect_state.nodes.get_mut("n2").unwrap().membership = Membership::Suspect;
     suspect_state.index.0 += 1;
-    let effects = node.step(START + MAX_FIRST_CHECK_DELAY, 0, Event::Committed(Arc::new(suspect_state)));
+    let effects = node.step(START + MAX_FIRST_CHECK_DELAY, 0, NodeEvent::Committed(Arc::new(suspect_state)));
     assert!(proposed_verdicts(&effects).is_empty());
     assert!(proposed_verdicts(&node.step(START + MAX_FIRST_CHECK_DELAY, 0, contacts_event(300, 300))).is_empty());
 }
@@ -254,7 +254,7 @@ fn every_target_of_a_device_is_checked() {
     let mut targets = Vec::new();
     for _ in 0..2 {
         at += MAX_FIRST_CHECK_DELAY;
-        targets.extend(started_checks(&node.step(at, 0, Event::Tick)).into_iter().map(|(_, target)| target));
+        targets.extend(started_checks(&node.step(at, 0, NodeEvent::Tick)).into_iter().map(|(_, target)| target));
         node.step(at, 0, check_finished(PowerReading::On));
     }
     assert_eq!(targets, ["n2".into(), "n3".into()]);
@@ -268,7 +268,7 @@ fn device_with_unsafe_stored_parameters_is_distrusted() {
         device.params.insert("missing_as_off".into(), "1".into());
     });
     let mut node = node(State::default());
-    let verdicts = proposed_verdicts(&node.step(START, 0, Event::Committed(Arc::new(unsafe_state))));
+    let verdicts = proposed_verdicts(&node.step(START, 0, NodeEvent::Committed(Arc::new(unsafe_state))));
     assert!(
         matches!(&verdicts[..], [DeviceVerdict::Distrusted(reason)] if reason.contains("missing_as_off")),
         "{verdicts:?}"

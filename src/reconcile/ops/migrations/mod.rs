@@ -112,7 +112,7 @@ impl Migrations {
 /// the hypervisor does not answer, the stop would fail although there is nothing to stop. Second, an admin may have
 /// moved the guest away by hand: the stop would succeed here while the guest runs elsewhere.
 pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Claim) -> bool {
-    claim.never_arrived() || cx.state.may_have_left(key, claim)
+    claim.migration_never_arrived() || cx.state.may_have_been_moved_by_hand(key, claim)
 }
 
 /// Whether the instance may be sent to the node `target`. Heartbeats must arrive from the boot that the log records for

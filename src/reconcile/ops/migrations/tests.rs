@@ -1,7 +1,7 @@
 //! A migration that fails, played by real nodes over one state: what they ask of the agents, and which claims are left.
 
 use crate::tests::restarts::join_facts;
-use crate::{ContactSnapshot, Effect, Event, Node, OpId, PeerContact, ReconcilerConfig};
+use crate::{ContactSnapshot, Effect, Node, NodeEvent, OpId, PeerContact, ReconcilerConfig};
 use hafen_model::{ActionKind, Digest, ExecStatus, LogIndex, NodeId, OverrideId, Revision};
 use hafen_state::port::{Applied, Leadership};
 use hafen_state::testing::{TestCluster, claim_key, incarnation};
@@ -59,7 +59,7 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
                 voters: NODES.map(NodeId::new).into(),
                 ..Leadership::default()
             };
-            fixture.step(node_index, Event::Leadership(leadership));
+            fixture.step(node_index, NodeEvent::Leadership(leadership));
         }
         fixture.advance(20);
         fixture.requests.clear();
@@ -67,7 +67,7 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
     }
 
     /// Passes one event to a node, and then everything that follows from it at once.
-    fn step(&mut self, node_index: usize, event: Event) {
+    fn step(&mut self, node_index: usize, event: NodeEvent) {
         let mut events = vec![(node_index, event)];
         while let Some((node_index, event)) = events.pop() {
             let wall_ms = self.now.as_millis() as u64;
@@ -76,10 +76,12 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
                     Effect::Propose { id, commands, .. } => {
                         let index = LogIndex(self.state.index.0 + 1);
                         let (answers, _) = self.state.apply(index, &Entry { at_ms: wall_ms, commands });
-                        events
-                            .push((node_index, Event::ProposalAnswered { id, result: Ok(Applied { index, answers }) }));
+                        events.push((
+                            node_index,
+                            NodeEvent::ProposalAnswered { id, result: Ok(Applied { index, answers }) },
+                        ));
                         let state = Arc::new(self.state.clone());
-                        events.extend((0..NODES.len()).map(|node| (node, Event::Committed(Arc::clone(&state)))));
+                        events.extend((0..NODES.len()).map(|node| (node, NodeEvent::Committed(Arc::clone(&state)))));
                     }
                     Effect::RunAgent { op, request } => {
                         let request_line = format!("{} {}@{}", request.kind, request.instance, NODES[node_index]);
@@ -109,8 +111,8 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
                 };
                 let peers = NODES.iter().filter(|node| *node != name);
                 let peers = peers.map(|node| (NodeId::new(*node), contact(node))).collect();
-                self.step(node_index, Event::Contacts(ContactSnapshot { last_sent_seq: 2, peers }));
-                self.step(node_index, Event::Committed(Arc::new(self.state.clone())));
+                self.step(node_index, NodeEvent::Contacts(ContactSnapshot { last_sent_seq: 2, peers }));
+                self.step(node_index, NodeEvent::Committed(Arc::new(self.state.clone())));
             }
         }
     }
@@ -129,9 +131,9 @@ impl<F: FnMut(&str) -> i32> MigrationFixture<F> {
     }
 }
 
-fn op_finished_event(op: OpId, code: i32) -> Event {
+fn op_finished_event(op: OpId, code: i32) -> NodeEvent {
     let (status, output) = (ExecStatus::Exited(code), String::new());
-    Event::OpFinished { op, outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO } }
+    NodeEvent::OpFinished { op, outcome: hafen_model::AgentOutcome { status, output, duration: Duration::ZERO } }
 }
 
 #[test]

@@ -32,7 +32,7 @@ impl Claim {
 
     /// Whether this claim cleans up after a migration that failed before `migrate_from` was called on its node. In that
     /// case, a probe that does not find the instance proves that it is not on the node.
-    pub fn never_arrived(&self) -> bool {
+    pub fn migration_never_arrived(&self) -> bool {
         self.is_migration_cleanup()
             && self.failure.as_ref().is_some_and(|failure| failure.action == ActionKind::MigrateTo)
     }
@@ -85,7 +85,7 @@ impl State {
                         FailureKind::Failed | FailureKind::TimedOut | FailureKind::NotInstalled | FailureKind::Unknown,
                     ) => previous_claim.failure.is_none(),
                 };
-                if may_be_missing && self.may_be_elsewhere(previous_claim) {
+                if may_be_missing && self.may_be_on_other_node(previous_claim) {
                     self.require_reprobe(&key.instance.resource);
                 }
             }
@@ -95,7 +95,7 @@ impl State {
 
     /// Whether an instance that is being stopped may have been migrated away by hand, and no probe has checked that
     /// yet.
-    pub fn may_have_left(&self, key: &ClaimKey, claim: &Claim) -> bool {
+    pub fn may_have_been_moved_by_hand(&self, key: &ClaimKey, claim: &Claim) -> bool {
         if self.feature_level < SECTIONS_LEVEL || claim.phase != Phase::Stopping || claim.failure.is_some() {
             return false;
         }
@@ -106,12 +106,12 @@ impl State {
                 return false;
             }
         }
-        self.may_be_elsewhere(claim)
+        self.may_be_on_other_node(claim)
     }
 
     /// Whether somebody may have moved the instance to another node by hand. Then only the probes of all nodes together
     /// prove that it runs nowhere.
-    pub fn may_be_elsewhere(&self, claim: &Claim) -> bool {
+    pub fn may_be_on_other_node(&self, claim: &Claim) -> bool {
         let definition = self.definitions.get(&claim.definition);
         definition.is_some_and(|definition| definition.resource.migratable && definition.clone.is_none())
     }
