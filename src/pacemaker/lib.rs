@@ -35,7 +35,7 @@ mod xml;
 pub use config::constraints::SetConstraints;
 pub use config::transient::TransientConstraint;
 pub use loss::ImportLoss;
-pub use xml::{MAX_XML_BYTES, XmlError};
+pub use xml::{MAX_XML_BYTES, XmlError, XmlErrorKind};
 
 use config::bundles::BundleLayout;
 use config::constraints::ConstraintReader;

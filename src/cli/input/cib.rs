@@ -9,7 +9,7 @@ use hafen_pacemaker::{self as pacemaker, CibImport, ImportError, MAX_XML_BYTES, 
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
 
-/// How files begin that gzip or bzip2 compressed.
+/// The first bytes of files that gzip or bzip2 has compressed.
 const GZIP_MAGIC: &[u8] = b"\x1F\x8B";
 const BZIP2_MAGIC: &[u8] = b"BZh";
 const CIBADMIN_HINT: &str = "on a node of the cluster, `cibadmin --query > cib.xml` writes the CIB";
@@ -46,7 +46,6 @@ fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
         Some(_) | None => {
             let file = std::fs::File::open(path)?;
             let size = file.metadata()?.len().min(MAX_XML_BYTES as u64) as usize;
-            super::heap::reserve_for_input(size);
             read_limited(file, size)?
         }
     };

@@ -19,21 +19,60 @@ use quick_xml::name::QName;
 pub const MAX_XML_BYTES: usize = 256 * 1024 * 1024;
 /// A CIB has about twelve nested levels; rules may be nested deeper.
 const MAX_DEPTH: usize = 64;
-/// Up to so many attributes of an element are compared in pairs, which needs no memory. Elements of a CIB have fewer.
+/// Duplicate attributes are found by comparing pairs, which allocates nothing, if an element has at most this many.
 const MAX_PAIRWISE_ATTRS: usize = 32;
 
-/// Why a text cannot be read as XML.
+/// Why a text cannot be read as XML, and where.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("line {line}: {why}")]
+#[error("line {line}: {kind}")]
 pub struct XmlError {
     /// The line number, from 1.
     pub line: usize,
-    pub why: String,
+    pub kind: XmlErrorKind,
+}
+
+impl XmlError {
+    fn at(text: &str, offset: usize, kind: XmlErrorKind) -> Self {
+        Self { line: line_of(text, offset), kind }
+    }
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum XmlErrorKind {
+    /// The message of `quick-xml`.
+    #[error("{0}")]
+    Syntax(String),
+    #[error("larger than {MAX_XML_BYTES} bytes")]
+    TooLarge,
+    #[error("a document type is not allowed")]
+    DocumentType,
+    #[error("not XML")]
+    NotXml,
+    #[error("no element")]
+    NoElement,
+    #[error("ends within an element")]
+    UnclosedElement,
+    #[error("too many elements")]
+    TooManyElements,
+    #[error("more than one root element")]
+    SeveralRoots,
+    #[error("nested deeper than {MAX_DEPTH} levels")]
+    TooDeep,
+    #[error("the name of an attribute is too long")]
+    AttributeNameTooLong,
+    #[error("the attribute `{0}` occurs twice")]
+    DuplicateAttribute(String),
+}
+
+impl XmlErrorKind {
+    fn syntax(error: impl std::error::Error) -> Self {
+        Self::Syntax(error.to_string())
+    }
 }
 
 struct ElementData<'a> {
     tag: &'a str,
-    /// The range of its attributes in `Tree::attrs`: the first, and the one after the last.
+    /// The range of its attributes in `XmlTree::attrs`, as start and exclusive end.
     attr_range: (u32, u32),
     first_child: Option<u32>,
     next_sibling: Option<u32>,
@@ -47,20 +86,20 @@ struct XmlAttribute {
     key_len: u16,
     /// See [`hash_name`].
     name_hash: u8,
-    /// The value contains references such as `&lt;`. Then `value_offset` is an index into `Tree::unescaped`.
+    /// The value contains references such as `&lt;`. Then `value_offset` is an index into `XmlTree::unescaped`.
     is_escaped: bool,
     value_offset: u32,
     value_len: u32,
 }
 
-/// A byte that differs for most names of one length, so that a search need not read the text.
+/// A one-byte hash of an attribute name. A search compares it first, and so seldom has to read the text.
 #[inline]
 fn hash_name(name: &[u8]) -> u8 {
     let first_and_last = name.first().zip(name.last());
     first_and_last.map_or(0, |(first, last)| first.wrapping_mul(7).wrapping_add(*last).wrapping_add(name.len() as u8))
 }
 
-/// The open elements, each with its last child so far.
+/// The stack of elements whose end tag has not been read: the index of each, and that of its last child so far.
 type OpenElements = Vec<(u32, Option<u32>)>;
 
 /// A document. Element 0 is the root.
@@ -81,39 +120,39 @@ pub struct XmlElement<'a> {
 impl<'a> XmlTree<'a> {
     pub fn parse(text: &'a str) -> Result<Self, XmlError> {
         if text.len() > MAX_XML_BYTES {
-            return Err(XmlError { line: 1, why: format!("larger than {MAX_XML_BYTES} bytes") });
+            return Err(XmlError { line: 1, kind: XmlErrorKind::TooLarge });
         }
-        plain::parse_fast(text).map_or_else(|| Self::parse_with_quick_xml(text), Ok)
+        match plain::parse_fast(text) {
+            Some(tree) => Ok(tree),
+            None => Self::parse_with_quick_xml(text),
+        }
     }
 
     fn empty(text: &'a str) -> Self {
-        let (elements, attrs) = (Vec::with_capacity(text.len() / 120), Vec::with_capacity(text.len() / 20));
+        // A typical CIB has one element in 120 bytes, and one attribute in 20.
+        let elements = Vec::with_capacity(text.len() / 120);
+        let attrs = Vec::with_capacity(text.len() / 20);
         Self { text, elements, attrs, unescaped: Vec::new() }
     }
 
     /// Reads every form of XML, and finds every error.
     fn parse_with_quick_xml(text: &'a str) -> Result<Self, XmlError> {
-        let error_at = |offset: usize, reason: String| XmlError { line: line_of(text, offset), why: reason };
-        let (mut tree, mut reader, mut open_elements) =
-            (Self::empty(text), Reader::from_str(text), OpenElements::new());
+        let mut tree = Self::empty(text);
+        let mut reader = Reader::from_str(text);
+        let mut open_elements = OpenElements::new();
         loop {
-            let event =
-                reader.read_event().map_err(|error| error_at(reader.error_position() as usize, error.to_string()))?;
+            let event = reader
+                .read_event()
+                .map_err(|error| XmlError::at(text, reader.error_position() as usize, XmlErrorKind::syntax(error)))?;
             let end = reader.buffer_position() as usize;
-            // The event does not live long enough, so take the same slice from the text, which lives as long as the
-            // tree.
-            let tag_content = |start: &BytesStart<'_>, tail_len: usize| {
-                let content = text.get(end.checked_sub(start.len() + tail_len)?..end.checked_sub(tail_len)?);
-                content.map(|content| (content, start.name().0.len()))
-            };
-            let (content, is_open) = match event {
-                Event::Start(start) => (tag_content(&start, 1), true),
-                Event::Empty(start) => (tag_content(&start, 2), false),
+            let result = match event {
+                Event::Start(start) => tree.add_start_tag(&mut open_elements, &start, end, true),
+                Event::Empty(start) => tree.add_start_tag(&mut open_elements, &start, end, false),
                 Event::End(_) => {
                     open_elements.pop();
                     continue;
                 }
-                Event::DocType(_) => return Err(error_at(end, "a document type is not allowed".into())),
+                Event::DocType(_) => Err(XmlErrorKind::DocumentType),
                 Event::Eof => break,
                 Event::Text(_)
                 | Event::CData(_)
@@ -122,22 +161,37 @@ impl<'a> XmlTree<'a> {
                 | Event::PI(_)
                 | Event::GeneralRef(_) => continue,
             };
-            let (content, name_len) = content.ok_or_else(|| error_at(end, "not XML".into()))?;
-            let first_attr = tree.attrs.len();
-            tree.add_attributes(content, name_len)
-                .and_then(|()| tree.check_duplicate_attrs(first_attr))
-                .map_err(|reason| error_at(end, reason))?;
-            tree.add_element(&mut open_elements, &content[..name_len], first_attr, end, is_open)
-                .map_err(|reason| error_at(end, reason))?;
+            result.map_err(|kind| XmlError::at(text, end, kind))?;
         }
-        match (tree.elements.is_empty(), open_elements.is_empty()) {
-            (true, _) => Err(error_at(text.len(), "no element".into())),
-            (false, false) => Err(error_at(text.len(), "ends within an element".into())),
-            (false, true) => Ok(tree),
+        if tree.elements.is_empty() {
+            return Err(XmlError::at(text, text.len(), XmlErrorKind::NoElement));
         }
+        if !open_elements.is_empty() {
+            return Err(XmlError::at(text, text.len(), XmlErrorKind::UnclosedElement));
+        }
+        Ok(tree)
     }
 
-    /// Adds an element whose start tag ends at `at`. `from`: its first attribute.
+    /// Adds the element and the attributes of a start tag that ends at the offset `tag_end`.
+    fn add_start_tag(
+        &mut self,
+        open_elements: &mut OpenElements,
+        start: &BytesStart<'_>,
+        tag_end: usize,
+        is_open: bool,
+    ) -> Result<(), XmlErrorKind> {
+        // The event does not live as long as the tree, so take the same slice from the text.
+        let closing_len = if is_open { ">".len() } else { "/>".len() };
+        let content_start = tag_end.checked_sub(start.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
+        let content = self.text.get(content_start..tag_end - closing_len).ok_or(XmlErrorKind::NotXml)?;
+        let name_len = start.name().0.len();
+        let first_attr = self.attrs.len();
+        self.add_attributes(content, name_len)?;
+        self.check_duplicate_attrs(first_attr)?;
+        self.add_element(open_elements, &content[..name_len], first_attr, tag_end, is_open)
+    }
+
+    /// Adds an element whose attributes have been added from the index `first_attr` on.
     fn add_element(
         &mut self,
         open_elements: &mut OpenElements,
@@ -145,8 +199,8 @@ impl<'a> XmlTree<'a> {
         first_attr: usize,
         tag_end: usize,
         is_open: bool,
-    ) -> Result<(), String> {
-        let index = u32::try_from(self.elements.len()).map_err(|_| "too many elements".to_owned())?;
+    ) -> Result<(), XmlErrorKind> {
+        let index = u32::try_from(self.elements.len()).map_err(|_| XmlErrorKind::TooManyElements)?;
         let attr_range = (first_attr as u32, self.attrs.len() as u32);
         self.elements.push(ElementData { tag, attr_range, first_child: None, next_sibling: None, tag_end });
         match open_elements.last_mut() {
@@ -154,22 +208,26 @@ impl<'a> XmlTree<'a> {
                 Some(sibling) => self.elements[sibling as usize].next_sibling = Some(index),
                 None => self.elements[*parent as usize].first_child = Some(index),
             },
-            None if index > 0 => return Err("more than one root element".into()),
+            None if index > 0 => return Err(XmlErrorKind::SeveralRoots),
             None => {}
         }
         if is_open {
             open_elements.push((index, None));
         }
-        if open_elements.len() > MAX_DEPTH { Err(format!("nested deeper than {MAX_DEPTH} levels")) } else { Ok(()) }
+        if open_elements.len() > MAX_DEPTH {
+            return Err(XmlErrorKind::TooDeep);
+        }
+        Ok(())
     }
 
-    /// `content` is a start tag without the brackets; the first `name` bytes are the name.
-    fn add_attributes(&mut self, content: &'a str, name_len: usize) -> Result<(), String> {
-        // The parser's own check compares each attribute with each other, so `check_duplicate_attrs` does it.
+    /// Adds the attributes of `content`, which is a start tag without its brackets. The name of the element takes its
+    /// first `name_len` bytes.
+    fn add_attributes(&mut self, content: &'a str, name_len: usize) -> Result<(), XmlErrorKind> {
+        // The library's check for duplicates takes quadratic time, so `check_duplicate_attrs` replaces it.
         for attribute in Attributes::new(content, name_len).with_checks(false) {
-            let attribute = attribute.map_err(|error| error.to_string())?;
+            let attribute = attribute.map_err(XmlErrorKind::syntax)?;
             let QName(key) = attribute.key;
-            let key_len = u16::try_from(key.len()).map_err(|_| "the name of an attribute is too long".to_owned())?;
+            let key_len = u16::try_from(key.len()).map_err(|_| XmlErrorKind::AttributeNameTooLong)?;
             let mut attr = XmlAttribute {
                 key_offset: self.offset_of(key),
                 key_len,
@@ -180,36 +238,37 @@ impl<'a> XmlTree<'a> {
             };
             if attr.is_escaped {
                 attr.value_offset = self.unescaped.len() as u32;
-                self.unescaped.push(attribute.unescape_value().map_err(|error| error.to_string())?.into_owned());
+                self.unescaped.push(attribute.unescape_value().map_err(XmlErrorKind::syntax)?.into_owned());
             }
             self.attrs.push(attr);
         }
         Ok(())
     }
 
-    /// Refuses an attribute that occurs twice. `from`: the first attribute of the element.
-    fn check_duplicate_attrs(&self, first_attr: usize) -> Result<(), String> {
-        let element_attrs = &self.attrs[first_attr..];
-        let duplicate = match element_attrs.len() {
-            0..=MAX_PAIRWISE_ATTRS => {
-                let mut seen_hashes = [false; 256];
-                let is_repeated = |(index, attr): &(usize, &XmlAttribute)| {
-                    std::mem::replace(&mut seen_hashes[usize::from(attr.name_hash)], true)
-                        && element_attrs[..*index]
-                            .iter()
-                            .any(|earlier| attr.name_hash == earlier.name_hash && self.key(attr) == self.key(earlier))
-                };
-                element_attrs.iter().enumerate().find(is_repeated).map(|(_, attr)| attr)
-            }
-            _ => {
-                let mut seen = std::collections::BTreeSet::new();
-                element_attrs.iter().find(|attr| !seen.insert(self.key(attr)))
-            }
-        };
-        duplicate.map_or(Ok(()), |attr| Err(format!("the attribute `{}` occurs twice", self.key(attr))))
+    /// Refuses an element that has an attribute twice. Its attributes begin at the index `first_attr`.
+    fn check_duplicate_attrs(&self, first_attr: usize) -> Result<(), XmlErrorKind> {
+        match self.find_duplicate(&self.attrs[first_attr..]) {
+            Some(attr) => Err(XmlErrorKind::DuplicateAttribute(self.key(attr).to_owned())),
+            None => Ok(()),
+        }
     }
 
-    /// The offset of a slice within the text. It fits into 32 bits, because `MAX_BYTES` is far below that limit.
+    fn find_duplicate<'b>(&self, attrs: &'b [XmlAttribute]) -> Option<&'b XmlAttribute> {
+        if attrs.len() > MAX_PAIRWISE_ATTRS {
+            let mut seen_keys = std::collections::BTreeSet::new();
+            return attrs.iter().find(|attr| !seen_keys.insert(self.key(attr)));
+        }
+        let mut seen_hashes = [false; 256];
+        for (index, attr) in attrs.iter().enumerate() {
+            let was_hash_seen = std::mem::replace(&mut seen_hashes[usize::from(attr.name_hash)], true);
+            if was_hash_seen && attrs[..index].iter().any(|earlier| self.key(earlier) == self.key(attr)) {
+                return Some(attr);
+            }
+        }
+        None
+    }
+
+    /// The offset of a slice within the text. It fits into 32 bits, because `MAX_XML_BYTES` is far below that limit.
     fn offset_of(&self, part: &[u8]) -> u32 {
         (part.as_ptr().addr() - self.text.as_ptr().addr()) as u32
     }
@@ -221,10 +280,10 @@ impl<'a> XmlTree<'a> {
 
     #[inline]
     fn value(&'a self, attr: &XmlAttribute) -> &'a str {
-        match attr.is_escaped {
-            true => &self.unescaped[attr.value_offset as usize],
-            false => &self.text[attr.value_offset as usize..][..attr.value_len as usize],
+        if attr.is_escaped {
+            return &self.unescaped[attr.value_offset as usize];
         }
+        &self.text[attr.value_offset as usize..][..attr.value_len as usize]
     }
 
     pub fn root(&'a self) -> XmlElement<'a> {
@@ -236,18 +295,21 @@ impl<'a> XmlTree<'a> {
         (0..self.elements.len() as u32).map(|index| XmlElement { tree: self, index })
     }
 
-    /// Replaces the values of attributes. `new` gets an element, and the name and value of one of its attributes. None:
-    /// the value stays.
+    /// Replaces the values of attributes. `new_value` gets an element, and the name and value of one of its attributes.
+    /// It returns `None` to keep the value.
     pub fn replace_values(&mut self, new_value: impl Fn(XmlElement<'_>, &str, &str) -> Option<String>) {
         let mut changes = Vec::new();
-        for el in self.elements() {
-            let (first_attr, _) = el.data().attr_range;
-            for (index, attr) in (first_attr as usize..).zip(el.raw_attrs()) {
-                changes.extend(new_value(el, el.tree.key(attr), el.tree.value(attr)).map(|value| (index, value)));
+        for element in self.elements() {
+            let (first_attr, _) = element.data().attr_range;
+            for (index, attr) in (first_attr as usize..).zip(element.raw_attrs()) {
+                changes.extend(
+                    new_value(element, element.tree.key(attr), element.tree.value(attr)).map(|value| (index, value)),
+                );
             }
         }
         for (index, value) in changes {
-            (self.attrs[index].is_escaped, self.attrs[index].value_offset) = (true, self.unescaped.len() as u32);
+            self.attrs[index].is_escaped = true;
+            self.attrs[index].value_offset = self.unescaped.len() as u32;
             self.unescaped.push(value);
         }
     }
@@ -264,10 +326,11 @@ impl<'a> XmlElement<'a> {
         self.data().tag
     }
 
-    // Names are constants, so their marks and comparisons cost next to nothing in place.
+    // Callers pass constant names, so inlining lets the compiler compute their hashes.
     #[inline(always)]
     pub fn attr(self, name: &str) -> Option<&'a str> {
-        let (tree, name_hash) = (self.tree, hash_name(name.as_bytes()));
+        let tree = self.tree;
+        let name_hash = hash_name(name.as_bytes());
         for attr in self.raw_attrs() {
             if attr.name_hash == name_hash && name == tree.key(attr) {
                 return Some(tree.value(attr));
