@@ -10,10 +10,10 @@ use serde_json::{Value, json};
 
 /// The maximum size of a comment's text, in bytes. GitHub accepts 65,536 characters; GitLab and Gitea accept more.
 pub const MAX_COMMENT_BYTES: usize = 60_000;
-/// Comments per request. GitHub and GitLab return no more.
+/// How many comments one request lists. GitHub and GitLab return at most 100 per page.
 const COMMENTS_PER_PAGE: usize = 100;
-/// How many pages of comments (2000 comments in all) are searched for hafen's own comment. If it is not among them and
-/// there may be more, no comment is written.
+/// How many pages of comments (2000 comments in all) are searched for hafen's own comment. If that comment is not found
+/// and more pages may exist, nothing is written, because a new comment could be a duplicate.
 const MAX_COMMENT_PAGES: usize = 20;
 
 /// What [`ForgeClient::upsert_comment`] did with the comment.
@@ -96,7 +96,8 @@ fn is_same_text(old: &str, new: &str) -> bool {
     old.lines().map(str::trim_end).eq(new.trim_end().lines().map(str::trim_end))
 }
 
-/// Shortens a string that is too long. Closes code blocks and `<details>` that are still open where it is cut.
+/// Truncates a comment's Markdown text that exceeds the size limit, and closes any code block or `<details>` element
+/// that the cut leaves open.
 pub(super) fn truncate_comment(text: &str) -> String {
     if text.len() <= MAX_COMMENT_BYTES {
         return text.to_owned();

@@ -1,4 +1,4 @@
-//! Why a forge did not accept a report.
+//! The errors of setting a commit status or writing a comment on a forge (GitHub, GitLab or Gitea).
 
 use hafen_model::{Provider, Revision};
 use std::time::Duration;
@@ -28,7 +28,7 @@ pub enum ForgeError {
     /// An HTTP 4xx response that no more specific variant covers.
     #[error("it was refused ({status}{})", message_suffix(message))]
     Refused { status: u16, message: String },
-    /// A redirect. It is not followed, because the token would be sent along.
+    /// An HTTP redirect. It is not followed, because that would send the access token to the new address.
     #[error(
         "the forge redirects to {to}, which hafen does not follow; write the present address of the forge and name of the project"
     )]

@@ -17,7 +17,7 @@ const MAX_RESPONSE_BYTES: usize = 8 * 1024 * 1024;
 /// How many characters of the forge's own message an error contains.
 const MAX_MESSAGE_CHARS: usize = 200;
 /// The cap on the delay from a `Retry-After` header. hafen retries after this time at the latest, because an operator
-/// may have fixed the cause.
+/// may have fixed the forge's problem before the requested delay is over.
 const MAX_RETRY_AFTER: Duration = Duration::from_secs(3600);
 
 #[derive(Debug)]
@@ -104,7 +104,8 @@ impl ForgeHttpClient {
     fn error_for_status(&self, status: StatusCode, headers: &HeaderMap, bytes: &[u8]) -> ForgeError {
         let status_code = status.as_u16();
         let retry_delay = retry_after(headers);
-        // GitHub answers 403 for both of its rate limits. Only the headers tell this from a missing permission.
+        // GitHub answers 403 for both of its rate limits. Only the headers distinguish a rate limit from a missing
+        // permission.
         let is_rate_limit_spent =
             headers.get("x-ratelimit-remaining").is_some_and(|remaining| remaining.as_bytes() == b"0");
         match status_code {
@@ -175,7 +176,7 @@ fn retry_after(headers: &HeaderMap) -> Option<Duration> {
     Some(Duration::from_secs(text.trim().parse().ok()?).min(MAX_RETRY_AFTER))
 }
 
-/// The innermost cause of an error. The outer ones only say that there was an error.
+/// The innermost cause of an error. The errors that wrap it only say that the request failed.
 fn root_cause_message(error: &reqwest::Error) -> String {
     let mut cause: &dyn std::error::Error = error;
     while let Some(inner) = cause.source() {

@@ -1,7 +1,7 @@
 //! Reports to GitHub, GitLab or Gitea: sets the status of a commit, or writes a comment on a merge request.
 //!
-//! Answers: did the forge accept the report? If not, is it worth trying again, and when? Input: a project with a token,
-//! and a status or a comment. Output: success, or a [`ForgeError`].
+//! A forge is such a git hosting service. The caller passes a project, an access token, and the status or comment. If
+//! the forge does not accept the request, a [`ForgeError`] says whether a retry is worthwhile, and when.
 //!
 //! Invariants: a report that is sent twice appears once (a status is identified by its context, a comment by its hidden
 //! first line); a redirect is never followed, because the token would be sent along; every answer is bounded in size
@@ -10,8 +10,8 @@
 //! Deliberately absent: when to send a report and when to repeat it (`reconcile`), who may send it (the leader), and
 //! reading commits.
 //!
-//! Files: `dialect`: the differences between the three forges · `http`: requests and answers · `status` ·
-//! `comment` · `error`.
+//! The module `dialect` has the differences between the three forges, and `http` sends the requests. `status` sets
+//! commit statuses, and `comment` writes comments.
 
 mod comment;
 mod dialect;
@@ -35,7 +35,8 @@ pub struct ForgeToken(String);
 impl ForgeToken {
     /// # Errors
     ///
-    /// [`ForgeError::BadToken`]: it is empty, or contains characters that a header cannot have, such as a line break.
+    /// [`ForgeError::BadToken`]: the token is empty, or contains characters that a header cannot have, such as a line
+    /// break.
     pub fn new(text: &str) -> Result<Self, ForgeError> {
         let text = text.trim();
         let is_valid = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_graphic());

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 /// The permissions of a new file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FileMode {
-    /// What the umask of the process allows.
+    /// The default permissions of a new file, as restricted by the process's umask.
     Default,
     /// Exactly these permission bits, regardless of the umask.
     Exact(u32),
@@ -66,7 +66,7 @@ impl Replacement {
     /// Creates an empty temporary file for the new content of `path`.
     pub fn create(path: &Path, mode: FileMode) -> io::Result<Self> {
         let temp_path = temporary_path(path);
-        // A file that a crash left behind may have other permissions, so it is not reused.
+        // Remove a temporary file that a crash left behind. Reusing it would keep its permissions, which may be wrong.
         if let Err(error) = fs::remove_file(&temp_path)
             && error.kind() != ErrorKind::NotFound
         {

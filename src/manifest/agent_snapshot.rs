@@ -1,14 +1,14 @@
 //! Metadata of the agents in Debian's packages, for machines that do not have these agents.
 //!
-//! Input → output: `agents.txt`, a snapshot made from installed packages (`make agents`) → the entries that are missing
-//! in an [`AgentCatalogue`]. Each agent has one line with its package and suggested timeouts, followed by one line for
-//! each parameter. [`format_snapshot`] writes this format.
+//! The file `agents.txt` is a snapshot of that metadata, which `make agents` generates from installed packages. This
+//! module uses it to add the agents that an [`AgentCatalogue`] lacks. Each agent has one line with its package and
+//! suggested timeouts, followed by one line for each parameter. [`format_snapshot`] writes this format.
 //!
-//! Invariants: metadata of installed agents takes precedence over the snapshot. If a provider has no agents in either
-//! source, nothing is known about its agents.
+//! Invariants: metadata of installed agents takes precedence over the snapshot. If an OCF provider has no installed
+//! agents and none in the snapshot, its agents are not checked.
 //!
-//! Deliberately absent: descriptions of optional parameters, defaults, and support for reloading. The spec of a cluster
-//! uses only metadata that its nodes have.
+//! The snapshot leaves out descriptions of optional parameters, default values, and whether an agent can reload. A
+//! running cluster takes such facts only from the agents that are installed on its nodes.
 
 use crate::check::agents::agent_family;
 use hafen_model::{ActionMeta, AgentCatalogue, AgentMetadata, ParameterKind, ParameterMeta, duration};
@@ -37,7 +37,7 @@ pub fn complete(mut catalogue: AgentCatalogue, names: &BTreeSet<String>) -> Agen
     catalogue
 }
 
-/// The packages from which the snapshot was made, as `PACKAGE VERSION`.
+/// The Debian packages from which the built-in agent metadata was taken, as `PACKAGE VERSION`.
 pub fn packages() -> BTreeSet<&'static str> {
     parse_snapshot(AGENT_SNAPSHOT).map(|agent| agent.package).collect()
 }
@@ -82,7 +82,7 @@ pub fn format_snapshot(agents: &BTreeMap<String, (String, AgentMetadata)>) -> St
 /// Replaces a space inside a column of `agents.txt`, because spaces separate the columns.
 const ESCAPED_SPACE: &str = "%20";
 
-/// The agent actions that the snapshot records. The manifest checks need their suggested timeouts, or need to know
+/// The agent actions that `agents.txt` records. The manifest checks need their suggested timeouts, or need to know
 /// whether the agent supports them.
 const SNAPSHOT_ACTIONS: [&str; 7] = ["start", "stop", "monitor", "promote", "demote", "migrate_to", "migrate_from"];
 
@@ -95,7 +95,8 @@ struct BundledAgent<'a> {
     parameters: &'a str,
 }
 
-/// The agents of a snapshot. Malformed lines are skipped; a test checks that our snapshot has none.
+/// Parses text in the format of `agents.txt` into one entry per agent. Malformed lines are skipped; a test checks that
+/// `agents.txt` has none.
 fn parse_snapshot(snapshot: &str) -> impl Iterator<Item = BundledAgent<'_>> {
     let mut rest = snapshot;
     std::iter::from_fn(move || {
@@ -132,14 +133,14 @@ impl BundledAgent<'_> {
     }
 }
 
-/// Reads `ACTION=TIME-OUT`.
+/// Parses one action of an agent in `agents.txt`, written as `ACTION=TIME-OUT`.
 fn parse_action(entry: &str) -> Option<(String, ActionMeta)> {
     let (name, timeout) = entry.split_once('=')?;
     let meta = ActionMeta { timeout: duration::parse(timeout).ok(), interval: None };
     Some((name.to_owned(), meta))
 }
 
-/// Reads `PARAMETER FLAGS KIND DESCRIPTION`.
+/// Parses one parameter line of `agents.txt`, written as `PARAMETER FLAGS KIND DESCRIPTION`.
 fn parse_parameter(line: &str) -> Option<(String, ParameterMeta)> {
     let mut columns = line.trim_start().splitn(4, ' ');
     let name = columns.next()?;

@@ -1,7 +1,7 @@
 //! Finds out who can decrypt an age file, without decrypting it.
 //!
-//! Input → output: an age file in ASCII armor → the kinds of its recipients, one for each; or the error in the file.
-//! Rules: the age file encryption format, version 1 (age-encryption.org/v1), and its armor, which is strict PEM.
+//! It reads the header of an ASCII-armored age file, and returns the key type of each recipient, or the reason why the
+//! file is malformed. The format is version 1 of age (age-encryption.org/v1), whose armor is strict PEM.
 //!
 //! Deliberately absent: decryption. Only a key of a recipient can tell whether the header was changed.
 
@@ -18,12 +18,13 @@ pub(super) const MAX_RECIPIENTS: usize = 100;
 pub(super) const MAX_ARMOR_BYTES: usize = 192 * 1024;
 /// The length of each line of armor except the last.
 const ARMOR_LINE_LENGTH: usize = 64;
-/// The shortest payload: a nonce and the authentication tag of an empty text.
+/// The minimum size of the encrypted data after an age header. Even an empty plaintext has a 16-byte nonce and a
+/// 16-byte authentication tag.
 const MIN_PAYLOAD_BYTES: usize = 32;
 /// The age recipient type of the keys that nodes have.
 pub(super) const NODE_KEY_KIND: &str = "X25519";
 
-/// Why no node can decrypt a secret. The message continues "the secret `NAME` …".
+/// Why no node can decrypt a secret. Each message is printed after the words "the secret `NAME`".
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ArmorError {
     #[error("is longer than {} KiB", MAX_ARMOR_BYTES / 1024)]

@@ -1,7 +1,8 @@
 //! All manifest documents, indexed by kind and name.
 //!
-//! Input → output: the YAML documents of all files → a [`DocumentTree`]: the kind and name of each document, and its
-//! fields as raw types if it is well-formed. Findings: unknown kinds, all findings of `structure`, and duplicate names.
+//! The YAML documents of all files are collected in a [`DocumentTree`]. It has the kind and name of each document and,
+//! if the document is well-formed, its deserialized fields. Unknown kinds, schema violations and duplicate names are
+//! reported as findings.
 //!
 //! Invariant: a malformed document still keeps its name, so that references to it are not reported as wrong.
 
@@ -188,7 +189,8 @@ pub(super) fn read_documents(documents: Vec<(usize, YamlDocument)>, report: &mut
 fn register_document(tree: &mut DocumentTree, doc: Doc, report: &mut FindingReport) {
     let names = tree.doc_index_by_name.entry(name_space(doc.kind)).or_default();
     let index = tree.docs.len();
-    // Several Clusters are an error by themselves, even if their names differ.
+    // Do not report a duplicate name for Cluster documents. A second Cluster gets its own finding, whatever its name
+    // is.
     match names.get(&doc.name) {
         Some(_) if doc.kind == Kind::Cluster => {}
         Some(first) => {
@@ -225,7 +227,8 @@ fn read_document(
     let kind = check_header(file, &root, document.has_errors, report)?;
     let name = root.name().unwrap_or_default().to_owned();
     let mut doc = Doc { file, root, kind, name, labels: BTreeMap::new(), spec: None };
-    // Do not check a document that a syntax error cut short. Its missing fields may follow after the error.
+    // Skip the schema check if a syntax error cut the document short. Fields that seem to be missing may be written
+    // after the syntax error.
     let is_valid = !document.is_truncated && structure::check(schemas, schemas.for_kind(kind), file, &doc.root, report);
     if is_valid && !document.has_errors {
         deserialize(&mut doc, report);
@@ -237,7 +240,8 @@ fn read_document(
 /// against a schema.
 pub(super) fn check_header(file: usize, root: &YamlNode, has_errors: bool, report: &mut FindingReport) -> Option<Kind> {
     let is_known_version = root.str_at(&["apiVersion"]) == Some(API_VERSION);
-    // A syntax error can hide these fields, and it is already reported. So do not report them as missing.
+    // After a syntax error, do not report `apiVersion` or `kind` as missing. They may be in the part that was not
+    // parsed, and the syntax error is already reported.
     if !is_known_version && (!has_errors || root.get("apiVersion").is_some()) {
         report_api_version(file, root, report);
     }

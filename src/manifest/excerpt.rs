@@ -35,7 +35,7 @@ impl<'a> DocumentExcerpt<'a> {
                 if line_number > line {
                     break;
                 }
-                // A separator with more text after it is a part of the document.
+                // If more text follows `---` on the same line, that line belongs to the excerpt.
                 start = if text.trim_end() == "---" { end + text.len() } else { end };
             }
             end += text.len();

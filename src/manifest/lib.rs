@@ -1,18 +1,18 @@
 //! Parses and validates manifests.
 //!
-//! Input → output: files as bytes, and what is known about agents → a [`Spec`] or all findings at once, each with its
-//! source location and a suggestion.
+//! The caller passes the files as bytes, and the metadata of the agents. The result is a [`Spec`] if the manifests are
+//! valid, and the list of all findings, each with its source location and a suggested fix.
 //!
-//! The steps: `yaml` reads a file and records the source span of every value → `overlay` combines bases, patches and
-//! variables, if there are any → `document` finds the kind of each document, while `schema` checks the fields and
-//! `findings` reads which findings the files waive → `check` checks names, constraints, nodes, fencing and agents →
-//! `resolve` fills in the defaults → `check::file_sets` renders the files of services.
+//! Loading has these steps. `yaml` parses each file and records the source span of every value. `findings` reads the
+//! comments that waive findings. `overlay` applies bases, patches and variables, if there are any. `document` finds the
+//! kind of each document, and `schema` checks its fields. `check` validates names, constraints, nodes, fencing and
+//! agents. `resolve` fills in the defaults. Finally `check::file_sets` renders the files of services.
 //!
 //! Invariants: there is a spec if and only if no finding is an error. The order of the files does not change the
 //! result. No input causes a panic, and every size is limited.
 //!
 //! Deliberately absent: reading directories, and running agents to get their metadata. The caller does both;
-//! [`referenced_agents`] returns the agents that it needs.
+//! [`referenced_agents`] returns the agents whose metadata the caller must get.
 
 mod address;
 pub mod agent_snapshot;

@@ -1,6 +1,6 @@
 //! Lists the fields of documents as written, to compare two versions of the manifests.
 //!
-//! Input → output: files → a [`ManifestListing`]: for each document every scalar and every list of scalars, with its
+//! The result is a [`ManifestListing`]. For each document it has every scalar and every list of scalars, with its
 //! source location.
 //!
 //! Deliberately absent: checks. Documents without a kind or a name are left out; `load` reports them.

@@ -1,7 +1,8 @@
 //! Shows documents after the overlays are applied, with the origin of each field: `hafen render`.
 //!
-//! Input → output: files → the documents of one cluster as YAML that reads as the same documents, every field with its
-//! [`FieldOrigin`]; and the findings that prevented documents from being read.
+//! The result is the YAML text of each document of one cluster, with a [`FieldOrigin`] for every field. Parsing that
+//! text gives the same documents again. If some documents could not be read, the result also has the findings that say
+//! why.
 //!
 //! Deliberately absent: defaults of fields that are not written (see `hafen schema`), comments, and checks of the
 //! documents (`load`).
@@ -28,7 +29,7 @@ pub struct RenderedManifests {
 /// One manifest document as `hafen render` prints it, after overlays are applied.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RenderedDocument {
-    /// The source span of the document's name.
+    /// The file, line and column of the document's name.
     pub origin: Origin,
     pub value: Json,
     pub lines: Vec<RenderedLine>,
@@ -269,7 +270,7 @@ fn format_inline(node: &YamlNode) -> String {
     }
 }
 
-/// Writes a key so that it reads as a string.
+/// Formats a map key, with quotes if YAML would otherwise read it as another type than a string.
 fn format_key(entry: &YamlEntry) -> String {
     format_scalar(&YamlScalar { is_plain: false, ..entry.key.clone() })
 }

@@ -1,8 +1,7 @@
 //! Converts Scenario documents to the model.
 //!
-//! Input → output: a [`DocumentTree`] without errors → the scenarios for `hafen simulate --suite`, ordered by file and
-//! position. Within a step, faults of devices and links are applied before faults of nodes, as with the options of
-//! `hafen simulate`.
+//! `hafen simulate --suite` runs the scenarios, ordered by file and position. The manifests must have no errors. Within
+//! a step, faults of devices and links are applied before faults of nodes, as with the options of `hafen simulate`.
 
 use super::SourceFile;
 use super::document::DocumentTree;

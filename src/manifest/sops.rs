@@ -1,8 +1,8 @@
 //! Reads SOPS files: recognises them, and extracts the parts that a node needs to decrypt one value.
 //!
-//! Input → output: one file → [`SopsFile`]: its values in order, who can decrypt it, and its MAC; or the error in the
-//! file. Formats: YAML (`.yaml`, `.yml`) and JSON (`.enc.json`, `.sops.json`). Rules: the SOPS file format,
-//! getsops/sops.
+//! A file is parsed into a [`SopsFile`], which has its values in order, its age recipients, and its MAC (message
+//! authentication code). The file can be YAML (`.yaml`, `.yml`) or JSON (`.enc.json`, `.sops.json`). The project
+//! getsops/sops defines the format.
 //!
 //! Invariants: sizes and the number of values are limited.
 //!
@@ -20,7 +20,7 @@ use hafen_model::{SopsDocument, SopsRecipient, SopsText, SopsValue};
 pub(super) const MAX_SOPS_BYTES: usize = 64 * 1024;
 /// The maximum number of values in one SOPS file. A node decrypts all of them to verify the file's MAC.
 const MAX_VALUES: usize = 1_000;
-/// A file with one of these in its name is expected to be encrypted.
+/// A file with one of these substrings in its name is expected to be encrypted.
 const FILE_NAME_MARKERS: [&str; 2] = [".enc.", ".sops."];
 pub(super) const ENCRYPTED_PREFIX: &str = "ENC[AES256_GCM,";
 

@@ -1,7 +1,7 @@
 //! Reads manifests that SOPS has encrypted in place.
 //!
-//! Input → output: a SOPS file → its documents, if it is a manifest. Each encrypted value in `params` becomes a secret
-//! that refers to this file. Any other encrypted value is an error, because manifests are checked without keys.
+//! Each encrypted value in `params` becomes a secret that refers to the manifest's own file. Any other encrypted value
+//! is an error, because manifests are checked without decryption keys.
 
 use crate::SourceFile;
 use crate::findings::{Code, FindingReport};

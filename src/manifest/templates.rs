@@ -9,7 +9,8 @@ use hafen_model::git::files::{SNIFF_BYTES, begins_like_manifest, is_manifest};
 use std::collections::BTreeSet;
 
 /// Adds to `files` the templates that the manifests name, and the templates that those include. `read_file` returns
-/// `None` if a path is not a regular file of the repository. It may stop reading one byte past `MAX_TEMPLATE_BYTES`.
+/// `None` if a path is not a regular file of the repository. `read_file` need not read more than `MAX_TEMPLATE_BYTES`
+/// plus one byte, which is enough to detect an oversized template.
 pub fn add_template_files<E>(
     mut files: Vec<SourceFile>,
     mut read_file: impl FnMut(&str) -> Result<Option<Vec<u8>>, E>,

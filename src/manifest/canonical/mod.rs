@@ -1,8 +1,8 @@
 //! Formats a file of manifests: `hafen fmt`.
 //!
-//! Input → output: a file → the same file with two spaces for each level, lists indented below their key like maps, one
-//! space after `:` and `-`, no space at the ends of lines, no two empty lines in a row, none next to `---`, `---` only
-//! between documents, and one line feed at the end of every line.
+//! A formatted file is indented by two spaces per level, and lists are indented below their key like maps. One space
+//! follows `:` and `-`, and every line ends with one line feed and no trailing space. `---` appears only between
+//! documents. An empty line never follows another one, and never stands next to `---`.
 //!
 //! Formatting changes only whitespace and removes redundant `---` lines. The order of keys, quotes, the text inside
 //! `{}` and `[]`, long lines and all comments stay. A comment on its own line gets the indentation of the line below
@@ -198,8 +198,9 @@ impl YamlFormatter {
         self.line(line).get(column) == Some(&'*')
     }
 
-    /// Whether a node is written in YAML flow style: a scalar, an alias, or a collection in brackets. The parser starts
-    /// a block collection at its first item, so a bracket at that position belongs to the item.
+    /// Whether a node is written in YAML flow style: a scalar, an alias, or a collection in brackets. The span of a
+    /// block collection begins at its first item. So if that item begins with a bracket, the bracket does not make the
+    /// collection flow style.
     fn is_flow(&self, node: &YamlNode) -> bool {
         let (line, column) = start_position(node.span);
         let first_item_position = match &node.value {
@@ -226,7 +227,8 @@ impl YamlFormatter {
             let key_end = (entry.key_span.end_column as usize).saturating_sub(1);
             let colon = self.skip_spaces(line, key_end);
             if self.line(line).get(colon) != Some(&':') {
-                // The key is written with `?`, so no colon follows it here.
+                // This is an explicit YAML key (`? key`). No colon follows it on this line, so there is no spacing to
+                // fix.
                 continue;
             }
             let value_column = self.skip_spaces(line, colon + 1);
@@ -261,7 +263,8 @@ impl YamlFormatter {
         }
     }
 
-    /// The source span of an item's dash: before the item on the same line, or on a line above.
+    /// Finds the line and column of the `-` that introduces a list item. The dash is on the item's line or on a line
+    /// above.
     fn find_dash(&self, item: &YamlNode) -> Option<(usize, usize)> {
         let (mut line, column) = start_position(item.span);
         let mut end_column = column.min(self.line(line).len());
@@ -470,16 +473,16 @@ impl YamlFormatter {
         Some((leading_whitespace(&self.lines[line]), indent))
     }
 
-    /// The new indentation of a comment that is alone on its line. `above` and `below` are the nearest lines that
-    /// contain a part of a value.
+    /// The new indentation of a comment that is alone on its line. `value_line_above` and `value_line_below` are the
+    /// nearest lines that contain a part of a value.
     fn comment_indent(
         &self,
         line_index: usize,
         value_line_above: Option<usize>,
         value_line_below: Option<usize>,
     ) -> usize {
-        /// How many lines to search upwards for a line with which the comment is aligned. The limit also bounds the
-        /// time for hostile files.
+        /// How many lines to search upwards for a line with which the comment is aligned. The limit keeps formatting
+        /// fast even for a maliciously long file.
         const MAX_LOOKBACK_LINES: usize = 10_000;
         let column = leading_whitespace(&self.lines[line_index]);
         let line_below = value_line_below.and_then(|line| self.old_and_new_indent(line));

@@ -1,8 +1,8 @@
 //! Checks that the agents exist, and that timeouts are long enough for them.
 //!
-//! Input → output: a [`DocumentTree`] and the agent metadata of the machine that runs the check → findings. An agent is
-//! not checked if its provider has no agents on this machine or in the built-in snapshot (`AgentCatalogue::bundled`).
-//! Parameters are checked in `params`.
+//! The documents are compared with the agent metadata of the machine that runs the check. An agent is not checked if
+//! its OCF provider has no agents on this machine and none in the metadata that is compiled into hafen
+//! (`AgentCatalogue::bundled`). Parameters are checked in `params`.
 
 use super::fencing;
 use super::params::{check_depth_param, check_device_params, check_resource_params};
@@ -71,7 +71,7 @@ pub fn agent_family(agent: &str) -> Option<&str> {
     agent.get(.."ocf:".len() + end + 1)
 }
 
-/// The known agents of each family, without the common prefix.
+/// Groups the known agents by their name prefix, such as `ocf:heartbeat:`. The listed names have that prefix removed.
 fn agents_by_family(catalogue: &AgentCatalogue) -> BTreeMap<&str, Vec<&str>> {
     let mut agents_of_family: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for agent in catalogue.installed.iter().chain(catalogue.bundled.keys()) {
@@ -119,8 +119,8 @@ impl AgentLookup<'_> {
                 (Code::UnpackagedAgent, format!("`{agent}` is not among the agents of {package}"))
             }
             Some(package) => (Code::UnknownAgent, format!("there is no agent `{agent}` in {package}")),
-            // Fence agents come in many packages, so a missing one proves little, unless the name looks like a typing
-            // mistake.
+            // Fence agents come in many packages, so one that is missing here may still be installed on the nodes. That
+            // is only a warning, unless the name looks like a typo.
             None if family == "fence_" && suggestion.is_none() => {
                 (Code::UnknownFenceAgent, format!("there is no agent `{agent}` here"))
             }

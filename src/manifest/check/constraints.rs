@@ -1,7 +1,7 @@
 //! Checks that the constraints make sense, alone and together.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: a constraint between a resource and
-//! itself, roles of resources that are not promotable, contradictions, weights without effect.
+//! It reports constraints between a resource and itself, promoted roles of resources that are not promotable,
+//! constraints that contradict each other, and weights that have no effect.
 //!
 //! Deliberately absent: cycles of orders (`cycles`), and constraints that leave no node (`placement`).
 
@@ -137,7 +137,8 @@ fn check_promotable(
     report: &mut FindingReport,
 ) {
     let name = name.as_str();
-    // A clone with errors of its own may turn out to be promotable once they are fixed.
+    // Report nothing while any Clone document is malformed, because that Clone might be the one that makes this
+    // resource promotable.
     if topology.is_promotable(name)
         || tree.find(Kind::Resource, name).is_none()
         || tree.broken_kinds.contains(&Kind::Clone)
@@ -203,8 +204,8 @@ fn colocation_unit<'a>(topology: &ResourceTopology<'a>, end: &'a ColocationEnd) 
     (topology.outermost_container(end.resource.as_str()), end.role)
 }
 
-/// Whether this side of a colocation runs on only one node, that is, whether it is not cloned. Two resources that are
-/// both colocated with the same clone need not share a node.
+/// Whether this side of a colocation runs on only one node, that is, whether it is not cloned. Only then is colocation
+/// transitive: two resources that are both colocated with the same clone need not share a node.
 fn runs_on_one_node(topology: &ResourceTopology, (name, _): ColocationUnit) -> bool {
     topology.enclosing_clone(name).is_none()
 }

@@ -1,12 +1,12 @@
 //! Checks that the Order constraints form no cycle.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → one finding for each cycle, printed as a path.
+//! Each cycle gives one finding, which lists the actions that wait for each other.
 //!
-//! A vertex is the beginning or the end of an action of a resource, group or clone. A group begins before its first
-//! member and ends after its last. A clone does the same around its cloned resource. An Order adds an edge from the end
-//! of the first action to the beginning of the second. If it is symmetric, it also adds an edge from the opposite of
-//! the second to the opposite of the first. petgraph's Kosaraju algorithm is used because it is iterative: the
-//! manifests decide how deep the graph is, and recursion could overflow the stack.
+//! The check builds a directed graph. A vertex is the beginning or the end of an action of a resource, group or clone.
+//! A group begins before its first member and ends after its last. A clone does the same around its cloned resource. An
+//! Order adds an edge from the end of the first action to the beginning of the second. A symmetric Order also adds the
+//! reverse edge for the opposite actions: "start A, then B" implies "stop B, then A". petgraph's Kosaraju algorithm is
+//! used because it is iterative: the manifests decide how deep the graph is, and recursion could overflow the stack.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};

@@ -1,7 +1,7 @@
 //! Finds the nodes that may run a resource, judged only by Location constraints.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → for each resource the nodes that are not
-//! forbidden. In a cluster with `symmetric: false`: the nodes that a constraint allows.
+//! By default a resource may run on every node that no Location forbids. In a cluster with `symmetric: false`, a
+//! Location must also allow the node.
 //!
 //! Deliberately absent: colocation, capacity and scores (`plan`).
 

@@ -1,10 +1,10 @@
 //! Semantic checks of documents that passed the schema check, with one module for each topic.
 //!
-//! Input → output: a [`DocumentTree`](super::document::DocumentTree) → findings in a
-//! [`FindingReport`](super::findings::FindingReport). Nothing is changed.
+//! Each check reads the [`DocumentTree`](super::document::DocumentTree) and adds its findings to a
+//! [`FindingReport`](super::findings::FindingReport). No check changes a document.
 //!
-//! A document holds only what is written in it. Read settings that a resource can inherit through
-//! `resolve::SettingsChain`.
+//! A document's fields do not include inherited values. To get a setting that a resource can inherit from its group,
+//! its clone or the Cluster, use `resolve::SettingsChain`.
 
 pub mod agents;
 pub mod constraints;

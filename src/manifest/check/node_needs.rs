@@ -1,6 +1,7 @@
 //! Refuses services that would take an address, unit, file system or port from a node or from hafen itself.
 //!
-//! hafen stops a service wherever it finds it outside its assigned node, and on every node that is drained.
+//! hafen stops a service on every node to which the service is not assigned, and on every node that is drained. If the
+//! service were a node's own IP address, for example, that stop would cut the node off.
 
 use crate::document::DocumentTree;
 use crate::findings::{Code, FindingReport};
@@ -13,7 +14,7 @@ use std::path::Path;
 /// OCF agents that add an IP address to a node, each with the name of the parameter that holds the address.
 const ADDRESS_AGENTS: [(&str, &str); 3] = [("IPaddr2", "ip"), ("IPaddr", "ip"), ("IPv6addr", "ipv6addr")];
 
-/// Units without which a node has no daemon or no network.
+/// The systemd units that a node needs for hafen's daemon or for its network.
 const ESSENTIAL_UNITS: [&str; 17] = [
     "hafen.service",
     "hafen-shutdown.service",

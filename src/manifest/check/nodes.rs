@@ -1,6 +1,6 @@
 //! Checks the nodes, the cluster's settings and the number of voters.
 //!
-//! Input → output: a [`DocumentTree`] → findings about addresses, voters, detection and the cluster's times.
+//! The findings are about node addresses, voters, failure detection, and the durations in the Cluster document.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};

@@ -1,7 +1,7 @@
 //! Checks that agents have the given parameters and understand the values.
 //!
-//! Input → output: one document and the metadata of its agent → findings. An agent whose metadata lists no parameters
-//! is not checked.
+//! The parameters of each document are compared with the metadata of its agent. If that metadata lists no parameters,
+//! the document is not checked.
 //!
 //! Deliberately absent: whether a value works. Only the agent itself can check that (`validate-all`), where it is
 //! installed.
@@ -12,7 +12,8 @@ use crate::schema::raw::{RawFencingDevice, RawResource, RawSecret, RawString, ha
 use hafen_model::{AgentCatalogue, AgentMetadata, CHECK_LEVEL_VARIABLE, ParameterKind, ParameterMeta};
 use std::collections::BTreeMap;
 
-/// Parameters that every OCF shell agent accepts, because the shared library reads them.
+/// Parameters that every OCF shell agent accepts, because the agents' common shell library (`ocf-shellfuncs`) reads
+/// them.
 const TRACING_PARAMS: [&str; 3] = ["trace_ra", "trace_file", "trace_dir"];
 /// Parameters of fence agents that hafen sets itself when it runs them.
 const PARAMS_SET_BY_HAFEN: [&str; 4] = ["action", "plug", "port", "nodename"];
@@ -117,7 +118,7 @@ const DEPTH_HELP: &str = "write it as `depth` of `monitor`, or of a second monit
                           `operations: { monitorDeep: { interval: 5m, depth: 20 } }`";
 
 /// Warns if `params` contains `OCF_CHECK_LEVEL`, which belongs in the monitor's `depth`. This is for agents whose
-/// parameters are unknown; for other agents it is reported as an unknown parameter.
+/// parameters are unknown; for other agents `OCF_CHECK_LEVEL` is reported as an unknown parameter.
 pub fn check_depth_param(doc: &Doc, resource: &RawResource, report: &mut FindingReport) {
     if has_key(&resource.params, CHECK_LEVEL_VARIABLE) {
         let message = format!("`{CHECK_LEVEL_VARIABLE}` is not a parameter, so it has no effect here");

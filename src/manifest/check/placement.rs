@@ -1,15 +1,15 @@
 //! Checks that every resource can run on some node, alone and together with the resources that it must run with.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. Each names the constraints that together
-//! leave no node, with their lines: Locations alone, Locations with Colocations, or capacity.
+//! A resource can be left without a node by Locations alone, by Locations together with Colocations, or by lack of
+//! capacity. Each finding names the constraints that cause this, with their source lines.
 //!
-//! Invariant: what is reported can never work, whatever the state of the cluster. Conflicts that arise only when other
-//! resources use up the capacity are left to `hafen plan` and `hafen simulate`. If a rule with dates or attributes
-//! decides, the node counts as allowed.
+//! Invariant: a placement is reported only if it is impossible in every state of the cluster. Conflicts that arise only
+//! when other resources use up the capacity are left to `hafen plan` and `hafen simulate`. A Location's `rule` can be
+//! evaluated only at run time, so this check assumes that it allows the node.
 //!
-//! Deliberately absent: checking manifests with unreadable documents, because those may hold the constraint or node
-//! that is missing. Clusters with `symmetric: false` are skipped too, because there a resource without a Location may
-//! follow another resource to an allowed node.
+//! The check is skipped if some documents are unreadable, because one of those may define the missing node or
+//! constraint. Clusters with `symmetric: false` are skipped too, because there a resource without a Location may follow
+//! another resource to an allowed node.
 
 use super::eligibility::selects_node;
 use crate::document::{Doc, DocumentTree};
@@ -63,12 +63,13 @@ struct PlacementChecker<'a> {
 }
 
 /// Resources that must run on the same node: a single resource, a group, or resources that colocations bind together.
+/// This module calls such a set a unit.
 #[derive(Clone)]
 struct ColocatedUnit<'a> {
     eligible_nodes: BTreeSet<usize>,
     /// For each excluded node, the first constraint that excludes it.
     excluded_by: BTreeMap<usize, &'a Doc>,
-    /// The capacity that all members need together, by name of the capacity.
+    /// The summed `utilization` of these resources, by capacity name such as `memory`.
     demand: BTreeMap<&'a str, i64>,
     member_count: usize,
 }
@@ -90,7 +91,7 @@ impl<'a> ColocatedUnit<'a> {
 /// A union-find structure over [`ColocatedUnit`]s. A `Required` colocation merges two of them.
 struct ColocationUnionFind<'a> {
     by_name: BTreeMap<&'a str, ColocatedUnit<'a>>,
-    /// Maps a merged unit to the unit that now contains it.
+    /// Maps the name of each merged set of colocated resources to the name of the set that absorbed it.
     merged_into: BTreeMap<&'a str, &'a str>,
 }
 
@@ -105,7 +106,8 @@ impl<'a> ColocationUnionFind<'a> {
         Some(root)
     }
 
-    /// Replaces two units by their union, which takes the name `root`.
+    /// Records that the set of resources `absorbed_name` was merged into the set `root`, and stores the combined set
+    /// under the name `root`.
     fn replace(&mut self, absorbed_name: &'a str, root: &'a str, merged: ColocatedUnit<'a>) {
         self.merged_into.insert(absorbed_name, root);
         self.by_name.insert(root, merged);
@@ -214,7 +216,8 @@ impl<'a> PlacementChecker<'a> {
         }
     }
 
-    /// Checks one `Required` or `Forbidden` pair, and merges the units of a `Required` one.
+    /// Checks that one `Required` or `Forbidden` colocation can be satisfied. After a `Required` one, the resources on
+    /// both sides count as one set that must share a node.
     fn check_colocation(
         &self,
         doc: &Doc,
@@ -267,7 +270,8 @@ impl<'a> PlacementChecker<'a> {
             report.add(Code::InsufficientCapacity, doc.file, doc.name_span(), message, Some(help));
             return;
         }
-        // Merge the smaller unit into the larger one, so that the path to a root stays short.
+        // Merge the smaller set of resources into the larger one (union by size), so that `find_root` follows few
+        // links.
         if left.member_count < right.member_count {
             units.replace(left_name, right_name, merged);
         } else {

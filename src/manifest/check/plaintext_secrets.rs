@@ -1,9 +1,10 @@
 //! Finds secrets in clear text.
 //!
-//! Input → output: a [`DocumentTree`] → findings: parameters whose names suggest a secret, and values that look like a
-//! secret under any name. Messages never contain the values.
+//! It reports parameters whose names suggest a secret, and values that look like a secret under any name. The messages
+//! never contain the values.
 //!
-//! Deliberately absent: the contents of `secrets`. These are paths or encrypted values (`secret_refs`).
+//! The field `secrets` is not examined here, because it holds only paths and encrypted values. The module `secret_refs`
+//! checks that field.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};

@@ -1,7 +1,7 @@
 //! Checks that every name in a document refers to an existing document of the right kind.
 //!
-//! Input → output: a [`DocumentTree`] → findings: the number of Cluster documents, unknown and wrong references,
-//! resources in two groups or two clones.
+//! It reports names that refer to no document or to the wrong kind, and resources that are in two groups or two clones.
+//! It also checks that there is exactly one Cluster document.
 
 use crate::document::{Doc, DocumentTree, NameSpace, name_space};
 use crate::findings::{Code, FindingReport, did_you_mean};
@@ -198,7 +198,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         }
     }
 
-    /// Checks the connections of remote nodes, and the `inside` of resources.
+    /// Checks the resources that are named in the field `connection` of a remote Node and in the field `inside` of a
+    /// Resource.
     fn check_connections(&mut self) {
         let mut node_by_connection: BTreeMap<&str, &Doc> = BTreeMap::new();
         for (doc, node) in self.tree.nodes() {
@@ -217,8 +218,8 @@ impl<'a> ReferenceChecker<'a, '_> {
         for (doc, resource) in self.tree.resources() {
             let Some(name) = &resource.inside else { continue };
             self.check_single_resource_reference(doc, &["inside"], &name.0);
-            // Follow the `inside` references outwards. If they lead back to this resource, they form a cycle. The
-            // number of steps is limited, because they may run into another cycle.
+            // Follow the `inside` references outwards. If they lead back to this resource, they form a cycle. The walk
+            // is limited in length, because it could otherwise loop forever in a cycle of other resources.
             let containers = std::iter::successors(Some(name.0.as_str()), |inner| container_of.get(inner).copied());
             if containers.take(container_of.len()).any(|outer| outer == doc.name) {
                 let message = format!("`{}` would run inside of itself", doc.name);

@@ -1,8 +1,8 @@
 //! Checks the secrets in git: are they well-formed, do they exist, and can a node decrypt them?
 //!
-//! Input → output: a [`DocumentTree`] and the other files → [`ResolvedSecrets`], the secrets of all resources and
-//! devices in the form of the spec. Findings: a secret with no form or several forms, invalid armor, SOPS files and
-//! values that are missing or not encrypted.
+//! The result is [`ResolvedSecrets`]: the secrets of all resources and devices, converted for the spec. A finding is
+//! reported if a secret does not set exactly one of `file`, `age` and `sops`, if its age armor is invalid, or if its
+//! SOPS file or value is missing or not encrypted.
 //!
 //! Deliberately absent: whether a node's private key can decrypt a secret. Only the nodes have the keys. A node that
 //! cannot decrypt a secret reports that in `status`.

@@ -1,10 +1,10 @@
 //! Checks the Cluster's rules for commit signatures: each must be satisfiable, and must not be easy to bypass.
 //!
-//! Input → output: a [`DocumentTree`] → findings about patterns, signers, and rules that do not protect the file in
-//! which they are written.
+//! It reports invalid path patterns and invalid signers. It also warns if the file that defines the rules can itself be
+//! changed without a signature.
 //!
-//! Deliberately absent: whether a signature is valid, which the cluster checks when it receives a push, and whether the
-//! files with signers exist. The caller checks that, with the list from [`signers_files`].
+//! Signatures themselves are verified when the cluster receives a push. Whether the files that list signers exist is
+//! checked by the caller, which gets their paths from [`signers_files`].
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};

@@ -1,7 +1,6 @@
 //! Checks the `source` of the Cluster: can the cluster fetch from it, protect its webhook, and report to its forge?
 //!
-//! Input → output: a [`DocumentTree`] → findings about addresses, projects, tokens that would be sent unencrypted, and
-//! settings without effect.
+//! It reports invalid URLs and project names, tokens that would be sent unencrypted, and settings that have no effect.
 //!
 //! Deliberately absent: whether the forge exists and accepts the token. This module does not use the network.
 

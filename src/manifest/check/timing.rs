@@ -1,8 +1,8 @@
 //! Checks that intervals and timeouts are consistent: resources are monitored, repeated failures can add up, and
 //! fencing devices have enough time.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings. The times of watchdogs and of detection
-//! are checked in `fencing` and `nodes`, and the timeouts that agents suggest in `agents`.
+//! Watchdog times are checked in `fencing`, failure detection times in `nodes`, and the timeouts that agents suggest in
+//! `agents`.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};

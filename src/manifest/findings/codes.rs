@@ -1,9 +1,9 @@
 //! All codes of findings, each with its severity and explanation: `hafen explain CODE`.
 //!
-//! Codes are stable: the code of a removed finding is never used for another one. Groups: 01 syntax (from 0190 on:
-//! which files are read), 02 structure, 03 values, 04 references and names, 05 meaning, 06 agents, 07 promises, 08
-//! files of services, 09 the list of findings itself, 10 virtual machines. A new finding takes the number after the
-//! last of its group.
+//! Codes are stable: the code of a removed finding is never used for another one. The first two digits of a code give
+//! its group: 01 syntax (from 0190 on: which files are read), 02 structure, 03 values, 04 references and names, 05
+//! meaning, 06 agents, 07 guarantees (`survive`, `maxOutage`, signatures), 08 files of services, 09 the list of
+//! findings itself, 10 virtual machines. A new finding takes the number after the last of its group.
 
 use super::examples::{self, ExampleKind};
 use hafen_model::Severity;

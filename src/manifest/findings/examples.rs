@@ -1,7 +1,8 @@
 //! A wrong and a right example for every code, for `hafen explain CODE`.
 //!
-//! Input → output: `examples.txt`, whose first lines describe its format → examples by code. An example contains only
-//! the documents that matter for the code. A test in `whatif` adds a Cluster and its nodes, and checks them.
+//! The examples are in `examples.txt`, whose first lines describe its format. An example contains only the documents
+//! that matter for the code. A test in `whatif` completes each example with a Cluster and its nodes, and validates the
+//! result.
 
 use super::codes::Code;
 

@@ -1,6 +1,6 @@
 //! Collects findings.
 //!
-//! Input → output: findings in any order → a list of limited length, ordered by file and position.
+//! Findings can be added in any order. The final list is sorted by file and position, and its length is limited.
 //!
 //! Invariant: if an error was added, the list contains an error, however many findings were left out.
 
@@ -86,7 +86,8 @@ impl<'a> FindingReport<'a> {
             return;
         }
         for (file, span, code) in self.waivers.unused() {
-            // Another cluster that uses the same base may need the waiver.
+            // Do not report waivers in an overlay's base directory, because another cluster that shares this directory
+            // may need them.
             if (agents_checked || !code.is_about_agents()) && !self.is_base_file(file) {
                 let message = format!("nothing here has the finding {code}");
                 self.add(Code::UnusedWaiver, file, span, message, Some("remove the waiver".to_owned()));
@@ -134,7 +135,7 @@ impl<'a> FindingReport<'a> {
             Some(waiver_reason) if self.waived.len() < MAX_DIAGNOSTICS => {
                 self.waived.push(Waived { diagnostic, reason: waiver_reason })
             }
-            // The list of waived findings is full. Drop the finding: it is still waived.
+            // The list of waived findings is full. Drop this finding without listing it anywhere.
             Some(_) => {}
         }
     }

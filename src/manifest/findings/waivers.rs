@@ -1,7 +1,8 @@
 //! Reads waivers: comments that accept a known finding, such as `# hafen: ignore[HA0605] measured: it starts in a
 //! second`.
 //!
-//! Input → output: the text of the files and their documents → [`Waivers`]. The report looks up every finding in it.
+//! The comments of all files are parsed into [`Waivers`]. Whenever a finding is added to the report, the report looks
+//! there for a matching waiver.
 //!
 //! A waiver at the end of a line applies to that line. A waiver on its own line applies to the field or list item that
 //! begins on the next line, including its children. A waiver above the first line of a document applies to the whole
@@ -11,8 +12,7 @@
 //! itself a finding. So is a waiver that matches no finding. Findings that make the manifests unreadable or unsafe
 //! cannot be waived ([`Code::can_be_waived`]).
 //!
-//! Deliberately absent: waivers that apply to all files. Only the user decides whether warnings fail a check
-//! (`--deny-warnings`).
+//! No waiver applies to all files. Warnings fail a check only if the user passes `--deny-warnings`.
 
 use super::codes::{self, Code};
 use super::did_you_mean;
@@ -127,7 +127,7 @@ fn parse_file_waivers(file: usize, text: &str, roots: &[&YamlNode], report: &mut
     waivers
 }
 
-/// The byte offset at which a hafen comment begins in this line, if there is one.
+/// The byte offset at which a `# hafen:` comment begins in this line, if there is one.
 fn comment_offset_in(line: &str) -> Option<usize> {
     for (offset, _) in line.match_indices('#') {
         let follows_space = offset == 0 || line[..offset].ends_with([' ', '\t']);
@@ -257,8 +257,8 @@ fn end_of_node_starting_at(node: &YamlNode, line: u32) -> Option<u32> {
     }
 }
 
-/// The last line that holds content of this node. The parser's span of a list or map is too long for this: it ends
-/// where the next value begins.
+/// The last line that holds content of this node. The span of a list or map cannot give that line, because the span
+/// extends to where the next value begins.
 fn last_line(node: &YamlNode) -> u32 {
     let span = node.span;
     let scalar_end_line =

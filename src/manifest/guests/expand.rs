@@ -182,7 +182,8 @@ fn location_document(
     Some(new_document(Kind::Location, &format!("{}-disks", guest.name), &spec, span))
 }
 
-/// Overrides the generated fields with those that the admin wrote.
+/// Merges the fields that are written in the VirtualMachine document into the generated Resource. A written value
+/// replaces a generated one.
 fn merge_overrides(generated: &mut YamlNode, overrides: &YamlNode) {
     let (YamlValue::Map(fields), YamlValue::Map(override_fields)) = (&mut generated.value, &overrides.value) else {
         return generated.clone_from(overrides);

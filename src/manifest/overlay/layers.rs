@@ -1,7 +1,8 @@
 //! Finds the directories that belong to a cluster.
 //!
-//! Input → output: the files and the Overlay documents in them → [`OverlayLayer`]s, each after its bases. Findings:
-//! bases that do not exist, that form a cycle, that are nested too deep, or that are used twice.
+//! An Overlay document names base directories, whose manifests the cluster uses too. Each base and the cluster's own
+//! directory become one [`OverlayLayer`], and each layer is listed after its bases. A finding is reported for a base
+//! that does not exist, forms a cycle, is nested too deep, or is used twice.
 //!
 //! Invariants: every file belongs to exactly one layer, that of the innermost base directory that contains it. Files
 //! outside all bases belong to the cluster itself. The order of layers and files does not depend on which directory the
@@ -219,7 +220,7 @@ fn innermost_base<'a>(base_dirs: &'a BTreeSet<String>, file: &SourceFile) -> Opt
 }
 
 fn dir_depth(dir: &str) -> usize {
-    // A directory with more `..` is further out than any directory with fewer.
+    // Each name adds one level of depth and each `..` subtracts one. The offset of 1000 keeps the result positive.
     let parent_steps = dir.split('/').filter(|part| *part == "..").count();
     1000 + dir.split('/').filter(|part| !part.is_empty() && *part != "..").count() - parent_steps.min(500)
 }
@@ -233,7 +234,7 @@ struct LayerWalker<'a> {
     layers: Vec<OverlayLayer>,
     /// The directory of each layer. `None` stands for the cluster's own directory.
     layer_dirs: Vec<Option<&'a String>>,
-    /// The chain of overlays that led to the current one.
+    /// The indexes of the overlays that are being visited, outermost first. Each one is a base of the one before it.
     overlay_chain: Vec<usize>,
 }
 
@@ -270,7 +271,7 @@ impl<'a> LayerWalker<'a> {
         Some(self.layers.len() - 1)
     }
 
-    /// The directories of the cycle that visiting this overlay would close.
+    /// If this overlay is already being visited, the bases form a cycle. Returns the directories of that cycle.
     fn cycle_through(&self, overlay: usize) -> Option<Vec<&'a str>> {
         let start = self.overlay_chain.iter().position(|other| *other == overlay)?;
         let cycle = self.overlay_chain[start..].iter().chain([&overlay]);

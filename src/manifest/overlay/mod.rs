@@ -1,15 +1,17 @@
 //! Overlays: several clusters share manifests, with bases, patches by name and typed variables.
 //!
-//! Input → output: the documents of all files, including `kind: Overlay` → the documents of one cluster, as if they
-//! were written like that. Later steps see only the result. Without an Overlay nothing changes, and `${` is normal
-//! text.
+//! This module applies the Overlay documents to the other documents. The result is the documents of one cluster, as if
+//! they had been written out in full, and later steps see only this result. If there is no Overlay, the documents stay
+//! unchanged, and `${` is normal text.
 //!
-//! The steps: `layers` finds the files of each base → `variables` replaces each `${name}` by its value → `patches`
-//! changes and removes documents of the bases → [`coerce_to_schema`] converts numbers to text where a field needs text.
+//! First `layers` finds the files of each base, and `variables` replaces each `${name}` by its value. Then `patches`
+//! changes and removes documents of the bases. Finally [`coerce_to_schema`] converts numbers to strings in fields that
+//! need a string.
 //!
 //! Invariants: every value keeps its source span, even in another file, and records which variable or patch produced it
-//! ([`Provenance`]). Findings, `hafen diff` and `hafen render` use both. If an overlay has an error, there is no
-//! result. Values are only inserted: they are not evaluated, and variables inside values are not replaced.
+//! ([`Provenance`]). Findings, `hafen diff` and `hafen render` use this to show where a value comes from. If an overlay
+//! has an error, there is no result. Values are only inserted: they are not evaluated, and variables inside values are
+//! not replaced.
 //!
 //! Deliberately absent: conditions, loops, changes inside lists (a patch replaces the whole list), variables in keys.
 
@@ -29,8 +31,8 @@ use serde_json::Value as Json;
 pub use layers::{add_base_files, cluster_dirs};
 pub(super) use raw::RawOverlay;
 
-/// The maximum number of variable substitutions, and of patched fields, in one cluster. It allows several for each of
-/// 10,000 documents.
+/// The maximum number of variable substitutions, and of patched fields, in one cluster. The limit is high enough for
+/// 10,000 documents with 20 changes each.
 const MAX_CHANGES: usize = 200_000;
 
 /// Records that a value in a document comes from an overlay variable or patch.
@@ -131,8 +133,8 @@ fn merge_layers(
                 if let Some(section) = patch.get_path_mut(&[section_name])
                     && !variables.substitute(overlay.file, section, report)
                 {
-                    // A finding already reports this reference. Make this part of the patch empty, so that it changes
-                    // nothing.
+                    // A variable could not be replaced, which is already reported. Empty this section of the patch, so
+                    // that it changes nothing.
                     section.value = YamlValue::Map(Vec::new());
                 }
             }

@@ -1,14 +1,13 @@
 //! Applies the patches of an overlay to the documents of its bases.
 //!
-//! Input → output: the documents of the bases, and an overlay whose variables are already replaced → the changed
-//! documents. Findings: a patch for a document that does not exist or has another kind, two patches for one field, a
-//! field without a value.
+//! The variables in the patches must already be replaced. A finding is reported for a patch of a document that does not
+//! exist or has another kind, for two patches of one field, and for a patched field without a value.
 //!
 //! Rules: maps are merged; scalars and lists are replaced. To remove a field, list it under `remove`; an empty value
-//! does not remove it. An overlay may set a field only once. Another overlay that has this one as its base may set it
-//! again.
+//! does not remove it. An overlay may set a field only once. Another overlay that has this one as its base may set the
+//! field again.
 //!
-//! Deliberately absent: checks of the result. It is checked later, like every document.
+//! The patched documents are not validated here. They go through the same later checks as all other documents.
 
 use super::variables::set_provenance;
 use super::{MAX_CHANGES, OverlayDocument, Provenance, ProvenanceKind};

@@ -1,7 +1,7 @@
 //! The document `kind: Overlay` as written.
 //!
-//! Input → output: serde reads the document into these types, and its JSON Schema is generated from them, as for the
-//! other kinds in `schema::raw`.
+//! serde reads the document into these types, and its JSON Schema is generated from them, as for the other kinds in
+//! `schema::raw`.
 //!
 //! Deliberately absent: checks of the contents of values and patches. The variable decides which values are valid, and
 //! the patched document decides which fields are valid. Both are checked when the overlay is applied.

@@ -1,12 +1,12 @@
 //! Replaces `${name}` by the value of a variable.
 //!
-//! Input → output: the overlays of a cluster → the values of all variables ([`OverlayVariables`]); then each document,
-//! with its variables replaced. Findings: a variable that is declared twice, not declared, without a value, with a
-//! value of the wrong type, or not used.
+//! First the values of all variables are collected from the cluster's overlays ([`OverlayVariables`]). Then the
+//! variables in each document are replaced. A finding is reported for a variable that is declared twice, is not
+//! declared, has no value, has a value of the wrong type, or is never used.
 //!
 //! Rules: if `${n}` is the whole value of a field, in quotes or not, the result has the type of the variable. Otherwise
 //! the value is inserted into the text. `$${` gives the text `${`. Keys cannot contain variables. A value in an overlay
-//! takes precedence over values in its bases, and these over the default.
+//! takes precedence over values in its bases, and any value takes precedence over the variable's default.
 
 use super::layers::OverlayLayer;
 use super::raw::{VariableType, is_variable_name};
@@ -18,7 +18,7 @@ use hafen_model::duration;
 use hafen_model::text::suggest;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The maximum length of a variable's value. Real agent parameters are shorter.
+/// The maximum length of a variable's value. Variables mostly hold agent parameters, which are far shorter in practice.
 const MAX_VALUE_BYTES: usize = 4096;
 /// The maximum number of items in a list that a variable may have as its value.
 const MAX_LIST_ITEMS: usize = 1000;

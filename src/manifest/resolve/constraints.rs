@@ -1,7 +1,7 @@
 //! Converts Order and Colocation documents to pairs of resources.
 //!
-//! Input → output: a document that names two resources or has constraint sets → [`Order`]s or [`Colocation`]s. A
-//! document with neither form gives none; `check::constraints` reports it.
+//! A document either names two resources or has constraint sets. Both forms become a list of [`Order`]s or
+//! [`Colocation`]s. A document with neither form gives an empty list, and `check::constraints` reports that document.
 //!
 //! Deliberately absent: how constraint sets are expanded into pairs (`model::spec::constraint_sets`), and checks. The
 //! only check is [`check_pair_limits`], because oversized constraint sets must be reported before they are expanded.
@@ -112,8 +112,8 @@ fn colocation_set(raw: &RawColocationSet) -> ColocationSet {
     }
 }
 
-/// Fills in the defaults for a constraint's `strength` and `weight`. `Required` and `Forbidden` have no weight, and get
-/// 1.
+/// Fills in the defaults for a constraint's `strength` and `weight`. `Required` and `Forbidden` ignore the weight, so
+/// they always get the weight 1.
 pub fn strength_and_weight(strength: Option<Strength>, weight: Option<RawWeight>) -> (Strength, u32) {
     let strength = strength.unwrap_or(defaults::STRENGTH);
     match strength {

@@ -148,7 +148,7 @@ impl<'a> CollectedFileSets<'a> {
                 group: raw.group.clone().map(|group| group.0),
                 mode: raw.mode.as_ref().and_then(|text| parse_mode(&text.0)),
                 adopt: raw.adopt.unwrap_or(false),
-                // `check::file_sets` fills this in.
+                // `check::file_sets` sets this flag later if the file is on a file system that a resource mounts.
                 below_mount: false,
             };
             file_sources.insert(path.clone(), source);

@@ -1,8 +1,7 @@
 //! Converts validated documents to the [`Spec`], filling in defaults and inherited settings.
 //!
-//! Input → output: a [`DocumentTree`] without errors → the complete [`Spec`]. A setting of a resource comes from the
-//! first of these that has it: the resource, its group, its clone, the Cluster's defaults, the constructors in `model`.
-//! Operations are combined field by field.
+//! A resource takes each setting from the first of these that has it: the resource itself, its group, its clone, the
+//! Cluster's defaults, and the built-in defaults in `model`. The settings of an operation are inherited field by field.
 //!
 //! Deliberately absent: checks. This code runs only on manifests without errors.
 
@@ -63,7 +62,8 @@ pub fn resolve(
         tickets: tree.tickets().map(|(doc, raw)| (doc.name.clone(), resolve_ticket(raw))).collect(),
         origins: document_origins(tree, files),
         agents: agent_traits(tree, catalogue),
-        // Files and guests are filled in later, because they need the secrets.
+        // The caller fills in the file sets and guests later, because they depend on the secrets, which are not in the
+        // spec yet.
         ..Spec::new(cluster)
     };
     add_services(&mut spec, tree, topology);
@@ -219,7 +219,7 @@ fn number_map(map: &Option<BTreeMap<String, RawQuantity>>) -> BTreeMap<String, i
     map.iter().flatten().map(|(key, value)| (key.clone(), value.0)).collect()
 }
 
-/// The source span of each document. Scenarios are left out, because a cluster does not read them.
+/// The file, line and column of each document's name. Scenarios are left out, because a cluster does not read them.
 fn document_origins(tree: &DocumentTree, files: &[&SourceFile]) -> BTreeMap<ObjectRef, Origin> {
     let mut origins = BTreeMap::new();
     for doc in tree.docs.iter().filter(|doc| doc.kind != Kind::Scenario) {

@@ -1,7 +1,7 @@
 //! Converts the rules of Location documents to the model, and checks them.
 //!
-//! Input → output: a [`RawRule`] → a [`Rule`], or findings: a condition must have exactly one form, and a comparison
-//! needs an operator and a matching value.
+//! A [`RawRule`] becomes a [`Rule`] if it is valid. A rule must set exactly one kind of condition, such as `all` or
+//! `key`. A comparison needs an operator, and a value if that operator takes one.
 
 use crate::document::Doc;
 use crate::findings::{Code, FindingReport};

@@ -1,6 +1,6 @@
 //! Finds the group, clone and bundle of each resource.
 //!
-//! Input → output: a [`DocumentTree`] → maps between names. Each lookup takes logarithmic time.
+//! The relations are read once from the [`DocumentTree`] into maps, so that each lookup by name takes logarithmic time.
 //!
 //! Deliberately absent: checks. Names without a document stay in the maps; `references` reports them.
 
@@ -45,7 +45,8 @@ impl<'a> ResourceTopology<'a> {
         }
         for (doc, clone) in tree.clones() {
             topology.clones.entry(&doc.name).or_insert(clone);
-            // Ignore clones of clones, which are refused anyway. So no chain here is longer than two steps.
+            // Ignore clones of clones, which are refused anyway. So a resource has at most two levels of containers
+            // here: its group, and that group's clone.
             if tree
                 .find(Kind::Clone, &clone.resource.0)
                 .is_none_or(|cloned_resource| cloned_resource.kind != Kind::Clone)

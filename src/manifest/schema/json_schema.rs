@@ -1,8 +1,8 @@
 //! JSON Schemas of the manifests, generated from the Rust types that read them.
 //!
-//! Input → output: nothing → one schema for each kind and one for all kinds (`manifest.json`), by file name. Editors
-//! use them. `structure` checks documents against them. The directory `schemas/` holds a copy, and a test checks that
-//! the copy is current.
+//! There is one schema for each kind, and one for all kinds (`manifest.json`). Editors use the schemas, and the module
+//! `structure` checks documents against them. The directory `schemas/` holds a copy, and a test checks that the copy is
+//! current.
 //!
 //! Invariant: the schemas never allow `null`, because a field without a value is refused. The exported schemas allow
 //! `${name}` wherever the value of a variable is possible, because editors see the documents before their overlay is

@@ -1,8 +1,8 @@
 //! The documents as written: every field with a default is optional, and references are not resolved.
 //!
-//! Input → output: serde reads documents into these types. The JSON Schemas are generated from them too; `structure`
-//! checks documents against the schemas, editors use them, and `schemas/` holds a copy. The doc comments here become
-//! the descriptions in the schemas.
+//! serde reads documents into these types, and the JSON Schemas are generated from the same types. The module
+//! `structure` and editors check documents against those schemas, and `schemas/` holds a copy. The doc comments here
+//! become the descriptions in the schemas.
 //!
 //! Deliberately absent: most defaults (`resolve`), and rules that involve several fields or documents (`check`).
 

@@ -1,8 +1,8 @@
 //! The fields of all kinds as Markdown tables, for `docs/manifests.md`.
 //!
-//! Input → output: the [`ManifestSchemas`] → one table for each kind, with a row for each field and for each described
-//! value of an enum. The descriptions are the doc comments of the types, so each field is described once. The fields
-//! that several kinds inherit have a table of their own.
+//! The tables are generated from the [`ManifestSchemas`]. Each kind gets one table, with a row for each field and for
+//! each described value of an enum. The descriptions are the doc comments of the types, so each field is described
+//! once. The fields that several kinds inherit have a table of their own.
 //!
 //! Invariant: a cell has at most [`MAX_SENTENCES`] sentences.
 

@@ -1,7 +1,7 @@
 //! Checks that a document has the fields of its kind, with values of the right form.
 //!
-//! Input → output: a YAML document and the JSON Schema of its kind → all findings, each with its source span. A
-//! document without findings is converted to a `serde_json` value, from which the types in `raw` are deserialized.
+//! A YAML document is compared with the JSON Schema of its kind, and each violation is reported with its source span. A
+//! document without violations is converted to a `serde_json` value, from which the types in `raw` are deserialized.
 //!
 //! The schema is generated from the raw types, so both always have the same fields. This code understands only the
 //! parts of JSON Schema that schemars writes for those types: objects, maps, lists, strings with our formats, integers,
@@ -117,7 +117,8 @@ impl SchemaChecker<'_, '_> {
         if let YamlValue::Scalar(scalar) = &node.value
             && scalar.resolve() == ResolvedScalar::Null
         {
-            // An empty value has an empty span. If the span is not empty, the parser read the text as an anchor.
+            // A field with no value at all has an empty span. If the text is empty but the span is not, the user wrote
+            // something like `&abc`, which YAML reads as an anchor without a value.
             let is_anchor = scalar.text.is_empty() && node.span.column < node.span.end_column;
             let help = match schema.get("type").and_then(Json::as_str) {
                 _ if is_anchor => "a text that begins with `&` needs quotes",
@@ -160,8 +161,8 @@ impl SchemaChecker<'_, '_> {
                     let help = format!("write `{{ resource: {} }}`", scalar.text);
                     self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                 }
-                // The user wrote the secret itself instead of `{ file: PATH }`. It is in git now, so the help says to
-                // replace it.
+                // The user wrote the secret itself instead of `{ file: PATH }`. That secret is now exposed in git, so
+                // the help says to create a new one.
                 (Some("object"), YamlValue::Scalar(_)) if schema.pointer("/properties/file").is_some() => {
                     let message = format!("`{field}` must be a map, not {}", describe_type(node));
                     let help = format!(
@@ -170,7 +171,8 @@ impl SchemaChecker<'_, '_> {
                     );
                     self.add_finding(Code::WrongType, node.head_span(), message, Some(help));
                 }
-                // The schema allows several types here, so `overlay` checks the value later.
+                // The schema names no single type. That is the case for the values of variables and patches, which
+                // `overlay` checks when it applies them.
                 (None, _) if schema.is_object() => {}
                 (expected, _) => self.report_wrong_type(expected.unwrap_or("nothing"), node, field),
             }
@@ -191,7 +193,8 @@ impl SchemaChecker<'_, '_> {
         self.add_finding(Code::WrongType, node.head_span(), message, help);
     }
 
-    /// The alternatives in our schemas always have different types, so the type of the value selects one.
+    /// Checks a value against the `anyOf` branch that has the value's type. In hafen's schemas, no two branches have
+    /// the same type.
     fn check_any_of(&mut self, branches: &[Json], node: &YamlNode, field: &str) {
         let schemas = self.schemas;
         match branches.iter().find(|branch| has_type(node, schemas.type_of(branch))) {
@@ -241,7 +244,8 @@ impl SchemaChecker<'_, '_> {
     }
 
     fn check_map_key(&mut self, entry: &YamlEntry) {
-        // Accept `y` and `n` as keys, because parameters often have these names.
+        // Accept the keys `y` and `n` although YAML 1.1 reads them as booleans, because parameters often have these
+        // names.
         if entry.key.text.len() > 1
             && let Some(meaning) = entry.key.yaml11_meaning()
         {

@@ -1,7 +1,7 @@
 //! Scalar types with their own syntax, such as durations, names, addresses and weights.
 //!
-//! Input → output: a scalar → a typed value, for serde; and its JSON Schema. The schema's `format` tells `structure`
-//! what to check.
+//! Each type can be deserialized from a scalar, and has a JSON Schema. The `format` in that schema tells the module
+//! `structure` which syntax to check.
 //!
 //! Deliberately absent: the documents that contain these values (`raw`).
 
@@ -145,7 +145,8 @@ inline_schema!(
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RawWeight(pub u32);
 
-/// The keyword for the highest weight of a constraint. Only a ban overrides it.
+/// The keyword for the highest weight of a constraint. Only a constraint that forbids the node takes precedence over
+/// this weight.
 const INFINITE_KEYWORD: &str = "Infinite";
 
 impl<'de> Deserialize<'de> for RawWeight {

@@ -1,7 +1,7 @@
 //! Reads YAML as a tree that records the source span of every value.
 //!
-//! Input → output: one file → its documents. Each is a [`YamlNode`] whose keys and values have their [`SourceSpan`]s.
-//! Findings about syntax go to the [`FindingReport`].
+//! Each document of a file becomes a [`YamlNode`] whose keys and values have their [`SourceSpan`]s. Syntax errors are
+//! added to the [`FindingReport`].
 //!
 //! Invariants: a document with a finding is marked as broken, but its readable part is kept, so that other documents
 //! can still refer to its name. After an error, reading continues at the next `---`, so one error does not hide the
@@ -22,15 +22,15 @@ use saphyr_parser::{Event, Parser, ScalarStyle, ScanError, Tag};
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
-/// Manifests need a depth of five. A much deeper document is a mistake, or an attempt to overflow the stack of a
-/// recursive function.
+/// The maximum nesting depth of lists and maps. Typical manifests need about five levels. A much deeper document is a
+/// mistake, or an attempt to overflow the stack of a recursive function.
 pub const MAX_DEPTH: usize = 32;
 /// The maximum size of a manifest file.
 pub const MAX_FILE_BYTES: usize = hafen_model::git::files::MAX_FILE_BYTES as usize;
 /// The prefixes of git's merge conflict markers. `=======` is left out, because it can also occur in a valid string.
 const CONFLICT_MARKERS: [&str; 3] = ["<<<<<<< ", "||||||| ", ">>>>>>> "];
-/// The maximum number of memory that anchors and aliases may take in one file. Without a limit, a few lines could
-/// become gigabytes.
+/// The maximum number of bytes of memory that anchors and aliases may take in one file. Without a limit, a few lines
+/// could become gigabytes.
 const MAX_ALIAS_BYTES: usize = 16 << 20;
 /// The estimated memory of one YAML node, not counting its text.
 const VALUE_OVERHEAD_BYTES: usize = 64;
@@ -51,7 +51,8 @@ pub fn parse(file: usize, bytes: &[u8], report: &mut FindingReport) -> Vec<YamlD
     let Some(text) = decode_text(file, bytes, report) else {
         return Vec::new();
     };
-    // The parser would read the markers as keys or texts, and report confusing errors.
+    // Look for git conflict markers first. The YAML parser would read them as keys or strings, and report confusing
+    // errors.
     if let Some(span) = conflict_marker_span(&text) {
         let help = "keep one of the two sides, and remove the lines that begin with `<<<<<<<`, `=======` and `>>>>>>>`";
         report.add(Code::Syntax, file, span, "a merge conflict that is not resolved", Some(help.to_owned()));
@@ -106,13 +107,14 @@ fn decode_text(file: usize, bytes: &[u8], report: &mut FindingReport) -> Option<
         return None;
     }
     let Some(text) = text::decode(bytes.to_vec()) else {
-        // Damaged UTF-16 is reported at its byte order mark, which is not UTF-8.
+        // Point the finding at the first byte that is not valid UTF-8. In a damaged UTF-16 file, that is the byte order
+        // mark.
         let valid_len = std::str::from_utf8(bytes).map_or_else(|error| error.valid_up_to(), str::len);
         let span = span_after(&String::from_utf8_lossy(&bytes[..valid_len]));
         report.add(Code::NotText, file, span, "this byte is not UTF-8 text", None);
         return None;
     };
-    // The parser stops at a NUL character.
+    // Refuse control characters before parsing. The YAML parser would take a NUL character for the end of the file.
     if let Some((offset, c)) = text.char_indices().find(|(_, c)| c.is_control() && !matches!(c, '\t' | '\n')) {
         let message = format!("the control character U+{:04X} is not allowed", c as u32);
         let help = if c == '\0' { None } else { Some(format!("write it in double quotes as \"\\u{:04x}\"", c as u32)) };

@@ -1,9 +1,9 @@
 //! The type of an unquoted value in YAML.
 //!
-//! Answers: is this text a string, a number, a boolean or null, by the core schema of YAML 1.2.2 (section 10.3.2)? And
-//! would YAML 1.1 read it differently?
+//! The core schema of YAML 1.2.2 (section 10.3.2) decides whether a text is a string, a number, a boolean or null. The
+//! result is a [`ResolvedScalar`].
 //!
-//! Input → output: the text of one unquoted scalar → [`ResolvedScalar`]; or its meaning in YAML 1.1 if that differs.
+//! `yaml11_meaning` says whether YAML 1.1 would read the same text differently, as it does for `no` or `0777`.
 //!
 //! Deliberately absent: quoted scalars, which are always strings, and the type that a field needs (`structure`).
 

@@ -1,7 +1,7 @@
 //! Finds the typing mistake that caused a syntax error.
 //!
-//! Input → output: a string, and the parser's error → a [`SyntaxMistake`]: the position to change, what is wrong there,
-//! and what to write. Returns `None` if only the parser's message is known.
+//! From the file's text and the YAML parser's error, this module builds a [`SyntaxMistake`]: the position to change,
+//! what is wrong there, and what to write instead. If it recognises no mistake, the user sees the parser's own message.
 //!
 //! The parser often notices a mistake only on the next line, so the preceding lines are examined too. This module runs
 //! only after a syntax error: it affects the message, never the meaning of valid YAML.

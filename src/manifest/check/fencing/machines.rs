@@ -1,10 +1,10 @@
 //! Checks that each fencing device switches the machine of its own node and of no other.
 //!
-//! Input → output: the fencing levels of all nodes and the metadata of the agents → findings: two nodes whose devices
-//! switch the same machine, and devices that report "off" for nodes that they do not know.
+//! It reads the fencing levels of all nodes and the metadata of the fence agents. It reports two nodes whose devices
+//! switch the same machine, and devices that would answer "off" for a node that they do not know.
 //!
-//! Deliberately absent: which spellings mean the same device (`model::spec::power_control`), and machines that have
-//! several host names.
+//! Whether two device addresses mean the same machine is decided in `model::spec::power_control`. A machine that has
+//! several host names is not recognised as one machine.
 
 use crate::document::{Doc, DocumentTree};
 use crate::findings::{Code, FindingReport};
@@ -14,7 +14,7 @@ use crate::yaml::tree::SourceSpan;
 use hafen_model::{AgentCatalogue, DeviceId, FencingDevice, NodeId, SecretRef, non_power_fencing_method};
 use std::collections::BTreeMap;
 
-/// A test agent that switches no machine.
+/// A fence agent for tests, which does not switch any machine off.
 const DUMMY_AGENT: &str = "fence_dummy";
 /// Fence agents that control several machines although they have the parameter `port_as_ip`. Every other agent with
 /// that parameter controls only one machine.

@@ -1,7 +1,7 @@
-//! Checks that every node that needs it can be proven off, and that the fencing devices make sense.
+//! Checks that nodes can be fenced wherever a failover depends on fencing, and that the fencing devices are usable.
 //!
-//! Input → output: a [`DocumentTree`] and its [`ResourceTopology`] → findings: nodes without fencing that share an
-//! exclusive resource, settings that weaken fencing, devices that do not cut power or cannot read the power state.
+//! It reports nodes that have no fencing although another node may have to take over their resources. It also reports
+//! settings that weaken fencing, and devices that do not cut power or cannot read the power state.
 
 pub mod machines;
 pub mod redfish;
@@ -77,7 +77,7 @@ fn effect_without_power_cut(raw: &RawFencingDevice) -> Option<&'static str> {
 }
 
 /// Reports a fence agent that has no action to read the power state. Call this only with the metadata of an installed
-/// agent: the built-in snapshot does not record that action.
+/// agent: the metadata that is compiled into hafen never lists the `status` action.
 pub fn check_status_action(doc: &Doc, raw: &RawFencingDevice, metadata: &AgentMetadata, report: &mut FindingReport) {
     if !metadata.can_read_power_state() && effect_without_power_cut(raw).is_none() {
         let message = format!(

@@ -1,7 +1,7 @@
 //! Checks the settings of a FencingDevice with the agent `redfish`.
 //!
-//! Input → output: one FencingDevice → findings. The agent is a part of hafen, so it has no metadata that
-//! `check::agents` could use.
+//! This agent is built into hafen and has no metadata, so the general parameter check in `check::agents` cannot cover
+//! it.
 
 use crate::document::Doc;
 use crate::findings::{Code, FindingReport, did_you_mean};
