@@ -49,7 +49,7 @@ define_indexes! {
     ColocationIdx,
     /// An instance that has a claim or an assignment. Indexes are in order of name.
     InstanceIdx,
-    /// A step that belongs to an instance, which is any step but a probe, a notice or a fencing.
+    /// A step that belongs to an instance, which is any step but a probe, a clone notification or a fencing.
     InstanceStepIdx,
     /// A vertex in the graph of steps.
     StepIdx,

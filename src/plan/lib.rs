@@ -5,8 +5,8 @@
 //! the committed state. [`explain()`] gives the reasons for a placement, and [`predict()`] shows what a new spec would
 //! cause.
 //!
-//! Input: a [`Spec`](hafen_model::Spec) and a [`State`](hafen_state::State). Output: values; the planner changes
-//! nothing.
+//! The planner reads a [`Spec`](hafen_model::Spec) and a [`State`](hafen_state::State) and returns its decisions as
+//! values. It changes nothing itself.
 //!
 //! Invariants, each held by a property test: the same input gives the same output; after a plan was executed there is
 //! nothing left to plan; an unclean node gets no action but fencing; nothing starts before what it requires; limits

@@ -1,7 +1,7 @@
 //! Which services do not run because an operator stopped them (`hafen stop`), or stopped what they need.
 //!
-//! Input: spec, state and the planner's verdicts. Output: [`OperatorStops`]. A stop by an operator does not count as a
-//! failure of the cluster or of a commit.
+//! The overrides in the state show what was stopped directly, and the planner's verdicts show what waits for a stopped
+//! resource. A stop by an operator does not count as a failure of the cluster or of a commit.
 
 use crate::InstanceVerdict;
 use hafen_model::{InstanceId, ResourceId, Spec};
@@ -31,8 +31,8 @@ pub fn is_target_deferred(spec: &Spec, state: &State) -> bool {
     if !state.overrides.values().any(|override_entry| defers_target(spec, state, override_entry)) {
         return false;
     }
-    // Check outdated claims directly. If such a claim is on a lost node, the prediction below would show no action for
-    // it even without the maintenance.
+    // Look for claims with outdated parameters first. The prediction below misses such a claim if its node is lost,
+    // because no action is planned on a lost node, with or without the maintenance.
     if state.claims.keys().any(|key| is_outdated_in_maintenance(state, key)) {
         return true;
     }

@@ -1,8 +1,9 @@
 //! The checks that every new target passes, wherever it comes from: a push, a fetch, an edit in the console,
 //! `hafen rollback` or the automatic rollback.
 //!
-//! Input: the next spec, the state, and what the proposer allows. Output: the first reason to refuse. What a target
-//! would stop or interrupt is taken from the plan, because any field of any document can cause that.
+//! The checks compare the next spec with the state, except those that the proposer has waived, and return the first
+//! reason to refuse. They run the planner to learn what a target would stop or interrupt, because any field of any
+//! document can cause a stop.
 //!
 //! Deliberately absent: what needs git or other nodes (ancestors, signatures, the check of files). The target of a
 //! rollback passed those checks when it was first pushed.

@@ -1,6 +1,6 @@
 //! Stands in for the agents of a simulated cluster: sets the node attributes that they would set.
 //!
-//! Input: a spec and a simulated state. Output: the attributes in that state.
+//! The attributes are written into the simulated state.
 //!
 //! The agent of a promotable clone sets a promotion score for each replica. A replica that ran when a simulation step
 //! began has the data. A replica that started during the step is empty, so it is promoted only if no other replica can
@@ -170,7 +170,7 @@ pub(super) fn unset_attributes(spec: &Spec, state: &State) -> BTreeMap<String, S
         while let Some(rule) = rules.pop() {
             match rule {
                 Rule::All(operands) | Rule::Any(operands) => rules.extend(operands),
-                // The planner itself knows names such as `#uname`.
+                // Names that start with `#`, such as `#uname`, are built into the planner, so nothing has to set them.
                 Rule::Label(comparison)
                     if !comparison.key.starts_with('#')
                         && !reported_keys.contains(&comparison.key)

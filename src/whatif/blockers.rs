@@ -1,7 +1,7 @@
 //! Finds the reasons why resources do not run, and the lines of the manifests that say so.
 //!
-//! Input: a spec, a state, and the nodes that are reachable. Output: an [`UnplacedResource`] for each resource that is
-//! asked for. The work that is the same for all resources is done only once.
+//! Each resource that the caller asks about gets an [`UnplacedResource`] with its reasons. The work that is the same
+//! for all resources is done only once.
 
 use crate::connectivity::Connectivity;
 use crate::unplaced::{PlacementBlocker, Shortfall, UnplacedResource};
@@ -101,7 +101,7 @@ fn obstacle_blocker(spec: &Spec, node: &NodeId, obstacle: plan::PlacementObstacl
         (ObstacleCause::Itself, ObstacleHint::ChangeManifests(_)) => Some(hint.to_string()),
         (ObstacleCause::Itself, ObstacleHint::Other(_)) | (ObstacleCause::Colocated, _) => None,
     };
-    // Obstacles that come from the Node document have no line of their own, so use the document's place.
+    // An obstacle without a manifest line of its own points to the beginning of the Node document.
     let origin = origin.or_else(|| spec.origin(Kind::Node, node.as_str()).cloned());
     PlacementBlocker { node: Some(node.clone()), reason, origin, hint }
 }

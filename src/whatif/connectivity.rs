@@ -1,7 +1,7 @@
 //! Finds which nodes hear each other and whether there is a quorum, after some parts of the cluster have failed.
 //!
-//! Input: a spec and the [`FailedComponents`]. Output: the [`Connectivity`]: whether a majority of the voters remains,
-//! which nodes it does not hear, and how each of these can be proven off.
+//! Given the [`FailedComponents`], the resulting [`Connectivity`] says whether a majority of the voters remains, which
+//! nodes that majority does not hear, and which of these nodes cannot be proven off.
 //!
 //! Two nodes hear each other if both have an address in the same working network. The majority is the set of nodes that
 //! one voter, the leader, hears; the leader is the voter that hears most. All other nodes are cut off, even if they

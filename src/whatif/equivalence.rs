@@ -1,6 +1,6 @@
 //! Finds losses with the same effect, so that only one of them must be planned.
 //!
-//! Input: a spec, a state, and the nodes that remain after a loss. Output: the loss's [`LossEffect`]. Losses with equal
+//! Each loss of components is reduced to a [`LossEffect`], which is computed from the lost nodes. Losses with equal
 //! effects have the same result.
 //!
 //! There are two reasons why losses are equal. First, a plan depends only on the lost nodes, and on which of them

@@ -1,7 +1,7 @@
-//! Checks what the manifests promise about failures: `survive` of the Cluster and `maxOutage` of resources.
+//! Checks the availability requirements in the manifests: `survive` of the Cluster and `maxOutage` of resources.
 //!
-//! Input: a valid spec. Output: findings in the same form as those of `manifest`. These checks need the planner, which
-//! `manifest` does not use. So code that checks manifests must call both.
+//! The spec must be valid. The findings have the same form as those of the crate `manifest`. These checks need the
+//! planner, which `manifest` does not use. So code that checks manifests must call both crates.
 
 use crate::healthy::healthy_state;
 use crate::outage::{OutageBound, worst_case_outages};
@@ -12,8 +12,8 @@ use hafen_manifest::{Loaded, Waived};
 use hafen_model::{Diagnostic, Kind, Origin, ResourceId, Severity, Spec, duration};
 use std::collections::BTreeMap;
 
-/// The maximum number of losses that findings name. One is enough to refuse the manifests, and `hafen simulate` lists
-/// all.
+/// The maximum number of component losses that the findings list. One loss that the cluster does not survive is enough
+/// to refuse the manifests, and `hafen simulate` lists all of them.
 const MAX_LOSSES_LISTED: usize = 10;
 
 /// Checks `survive` and `maxOutage`, and adds a finding to `loaded` for each violation. If there is an error,

@@ -1,7 +1,7 @@
 //! Builds the state of a healthy cluster: every node is online, and everything runs where it should.
 //!
-//! Input: a spec. Output: the [`State`] that such a cluster would have. A resource that can run on no node does not run
-//! here either; callers must check for that.
+//! The [`State`] is computed from the spec alone. A resource that can run on no node does not run in this state either;
+//! callers must check for that.
 //!
 //! Invariant: a plan for this state has nothing to do.
 

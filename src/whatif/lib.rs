@@ -5,9 +5,9 @@
 //! - [`worst_case_outages`]: how long each service can be down at most.
 //! - [`check_promises`]: the results of the last two, as findings about manifests.
 //!
-//! Input: a [`Spec`](hafen_model::Spec), and a state or the healthy one ([`healthy_state()`]). Output: values; nothing
-//! is changed. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this crate has
-//! no rules of its own.
+//! The functions read a [`Spec`](hafen_model::Spec) and a state, which may be the healthy one ([`healthy_state()`]),
+//! and change neither. `plan::assign` and `plan::order` decide what runs where. A leader runs the same code, so this
+//! crate has no placement rules of its own.
 //!
 //! Invariants: the same input gives the same output. Each unplaced resource comes with the lines of the manifests that
 //! are the reason.

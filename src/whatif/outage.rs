@@ -1,8 +1,8 @@
 //! Works out how long each service can be down at most, after it fails or after its node is lost.
 //!
-//! Input: a spec. Output: for every resource two upper bounds, each as a sum of durations. They assume the worst case:
-//! every operation needs its full time-out, every fencing level except the last fails, and everything that the resource
-//! needs must be started first.
+//! Every resource gets two upper bounds, each as a sum of durations. They assume the worst case: every operation needs
+//! its full time-out, every fencing level except the last fails, and everything that the resource needs must be started
+//! first.
 //!
 //! - The node is lost: `suspectAfter` + fencing + the longest chain of starts that ends with the resource.
 //! - The resource fails, or another one that it needs: interval and time-out of the monitor + the longest chain of

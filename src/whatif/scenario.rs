@@ -1,7 +1,7 @@
 //! Runs scenarios: sequences of faults with an expected result.
 //!
-//! Input: a spec, the first state, a [`Scenario`]. Output: the events, the final situation, and its differences from
-//! the expected result. Fields without an expectation are not checked.
+//! Running a [`Scenario`] returns the events, the final state of the cluster, and how that state differs from the
+//! expected result. Fields without an expectation are not checked.
 
 use crate::simulation::{FaultSimulation, SimulationEvent, SimulationResult};
 use crate::unplaced::RunningResources;

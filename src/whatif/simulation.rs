@@ -1,12 +1,12 @@
 //! Simulates one sequence of faults: after each step the cluster carries out its plans until nothing is left to do.
 //!
-//! Input: a spec, a state, and the faults of each step. Output: the events in order ([`SimulationEvent`]), and the
-//! final situation.
+//! The caller gives the faults of each step. The simulation returns the events in order ([`SimulationEvent`]), and the
+//! final state of the cluster.
 //!
-//! Rounds stand for time: events with the same number happen at the same time. A node is proven off as soon as
+//! Time is counted in rounds: events in the same round happen at the same time. A node is proven off as soon as
 //! something waits for it. A node's watchdog counts as elapsed only when nothing else is left to do.
 //!
-//! Invariants: every step ends. `State::apply` handles failures, as it does for real agents.
+//! Every simulation step terminates. `State::apply` handles the failures of operations, as it does for real agents.
 //!
 //! Deliberately absent: how long anything takes (`outage`).
 
@@ -383,7 +383,8 @@ impl FaultSimulation {
         let mut round = 0;
         for _ in 0..MAX_PLANS {
             let mut next_round = dry_run.decide();
-            // An agent that restarts keeps its attribute, so attributes are updated only when nothing is left to do.
+            // A resource keeps the node attribute that its agent sets while it restarts. So update the attributes only
+            // when no step is left, not between a stop and a start.
             if is_idle(&next_round) && self.attributes.update(&self.effective_spec, &mut dry_run.state) {
                 next_round = dry_run.decide();
             }

@@ -1,7 +1,7 @@
 //! Finds which resources run, which are unplaced, and which lines of the manifests are the reason.
 //!
-//! Input: a state, or an assignment that will be carried out; and the resources that ran before. Output:
-//! [`RunningResources`], and an [`UnplacedResource`] for each resource that is unplaced now.
+//! [`RunningResources`] lists what runs in a state, or will run once an assignment is carried out. A comparison with
+//! what ran before gives an [`UnplacedResource`] for each resource that is unplaced now.
 //!
 //! A resource that is not cloned is *placed* if it runs. A clone is placed if at least one replica runs, or as many as
 //! its `enough` says. If a replica was promoted before, one must also be promoted now. Other missing replicas do not

@@ -61,7 +61,8 @@ impl<'a> DryRun<'a> {
         dry_run
     }
 
-    /// Assigns, then treats every ready step as done. Returns false if nothing was left to do.
+    /// Computes and commits the assignment, then treats every ready step as done. Returns false if nothing was left to
+    /// do.
     pub fn round(&mut self) -> bool {
         self.run_waves(1)
     }
@@ -100,7 +101,7 @@ impl<'a> DryRun<'a> {
     pub fn decide(&mut self) -> DryRunRound {
         let assignment = assign(self.spec, &self.state);
         let assignment_changed = assignment.commit(&mut self.state);
-        // A prediction does not show the notifications of clones.
+        // A prediction does not show the `notify` operations of clones, so do not plan them.
         let graph = order_without_notices(self.spec, &self.state);
         let mut waves = graph.waves();
         // Until a resource is probed, the plan leaves its dependants alone. The next plan may restart them.

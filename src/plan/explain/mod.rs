@@ -1,8 +1,8 @@
 //! `explain`: every reason for where a resource is.
 //!
-//! Input: spec, state and a resource, group or clone. Output: an [`Explanation`]. It names, per node, every part of the
-//! score with the manifest line that causes it; per replica of a promotable clone, every part of its promotion score;
-//! and per instance, the chosen node and why.
+//! [`explain`] takes a resource, group or clone and returns an [`Explanation`]. For each node, it lists every part of
+//! the score with the manifest line that causes the part. For each replica of a promotable clone, it lists the parts of
+//! the promotion score. For each instance, it gives the chosen node and the reason.
 //!
 //! It runs the same code that decides, and records how that code got its scores. Nothing is decided a second time here.
 

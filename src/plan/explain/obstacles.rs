@@ -1,7 +1,7 @@
 //! Lists what keeps a resource off a node, and what would help.
 //!
-//! Input: spec and state, a resource, group or clone, and a node. Output: [`PlacementObstacle`]s: the bans in the same
-//! scores that place the resource. Empty: nothing forbids the node, another one is only better.
+//! The [`PlacementObstacle`]s of a resource, group or clone on a node are the bans in the scores that decide its
+//! placement. If there are none, nothing forbids the node, and another node merely has a better score.
 //!
 //! The obstacles of the members themselves come first. Those of colocated resources are named only if there are no
 //! others.

@@ -1,7 +1,8 @@
 //! `predict`: what a spec would cause, if every step succeeded.
 //!
-//! Input: a new spec and the state it would meet. Output: the actions in the order in which they could happen, combined
-//! as people think of them: a stop and a start elsewhere is a move, a stop and a start on one node is a restart.
+//! The prediction applies a new spec to the current state and lists the actions in the order in which they could
+//! happen. Steps are combined as people think of them: a stop and a start elsewhere is a move, and a stop and a start
+//! on one node is a restart.
 //!
 //! It carries out a [`DryRun`]. Two things cannot be known and are left out: what a probe will find, and promotion
 //! scores that agents set only once they run.
@@ -73,7 +74,7 @@ pub fn predict_with_outages(spec: &Spec, state: &State) -> Prediction {
     Prediction { actions, outages: timeline.outages(state) }
 }
 
-/// Combines the stop and the start of an instance into one action. Leaves out probes and notices.
+/// Combines the stop and the start of an instance into one action. Leaves out probes and clone notifications.
 fn combine_steps(spec: &Spec, steps: Vec<Step>, initial_state: &State) -> Vec<PredictedAction> {
     let mut actions: Vec<PredictedAction> = Vec::new();
     let mut unpaired_stops: BTreeMap<InstanceId, VecDeque<usize>> = BTreeMap::new();

@@ -1,9 +1,9 @@
 //! Summarises what an operator sees of a cluster. A plan that was shown to an operator stays valid as long as the
 //! summary does not change.
 //!
-//! Input: a state. Output: bytes that are equal while the same instances run in the same places, the same nodes are
-//! there and the same overrides are in force. Indexes, times and the repeated results of probes and monitors are left
-//! out.
+//! The summary is a byte string. It stays equal while the same instances run on the same nodes, the same nodes are
+//! members and the same overrides are in force. Log indexes, times and the repeated results of probes and monitors are
+//! left out.
 
 use hafen_model::{NodeId, Role};
 use hafen_state::{ClaimKey, Membership, OverrideKind, OverrideScope, Phase, State};

@@ -1,11 +1,11 @@
 //! Finds out what would have to change for a resource to run on a given node.
 //!
-//! Input: a spec, a state, a resource and a node. Output: the smallest changes, one or two at a time, after which
-//! [`assign()`] sends the resource there. Each change was tried in a plan; nothing is concluded from scores.
+//! The search looks for one change, or else a pair of changes, to the spec or the state after which [`assign()`] places
+//! the resource on that node. It tests each change by planning with it, and concludes nothing from scores.
 //!
-//! Invariants: a search makes at most [`MAX_TRIAL_PLANS`] trial plans, plus two plans of the unchanged input, so that
-//! it costs a running cluster little. Changes that concern the resource itself are tried first. An empty answer means
-//! that none of the tried changes is enough, not that no change is.
+//! A search makes at most [`MAX_TRIAL_PLANS`] plans with hypothetical changes, plus two plans of the unchanged input,
+//! so that it costs a running cluster little. Changes that concern the resource itself are tried first. An empty answer
+//! means that none of the tried changes is enough, not that no change is.
 
 use crate::assign;
 use crate::explain::describe_override;
@@ -14,8 +14,8 @@ use hafen_model::{Kind, NodeId, Origin, OverrideId, Resource, ResourceId, Spec, 
 use hafen_state::{Membership, Override, OverrideKind, OverrideScope, State};
 use std::collections::BTreeSet;
 
-/// The maximum number of trial plans in one search. A plan of a large cluster takes about 15 ms, and the search may run
-/// on the leader.
+/// The maximum number of plans with hypothetical changes in one search. A plan of a large cluster takes about 15 ms,
+/// and the search may run on the leader.
 const MAX_TRIAL_PLANS: usize = 64;
 
 /// One change to the spec or the state.
@@ -35,7 +35,7 @@ pub enum SearchCoverage {
     Truncated,
 }
 
-/// A trial change, which is applied to a temporary copy of the spec or the state.
+/// A hypothetical change, which is applied to a temporary copy of the spec or the state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum HypotheticalEdit {
     RemoveLocation(String),
@@ -53,7 +53,8 @@ enum HypotheticalEdit {
 /// Finds changes after which the planner would place every member of `resource` on `node`. Each inner list is one
 /// sufficient combination. The result is empty if the resource is already placed there.
 ///
-/// The search calls `has_time_left` before each trial plan, and stops trying when it returns false.
+/// The search calls `has_time_left` before each plan with a hypothetical change, and stops trying when it returns
+/// false.
 pub fn changes_to_run_on(
     spec: &Spec,
     state: &State,

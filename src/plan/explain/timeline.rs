@@ -1,12 +1,12 @@
 //! Estimates when the steps of a prediction happen, and how long services are down.
 //!
-//! Input: rounds of steps that count as done, each with its graph. Output: for every step its beginning and its end, in
-//! ms after the push, along the longest chain of steps before it; for every existing claim, how long its instance is
+//! A dry run passes in the steps of each round together with their graph. A step begins when the longest chain of steps
+//! before it has ended; times are in ms after the push. From these times follows how long each running instance is
 //! down.
 //!
 //! A step takes as long as the cluster has measured ([`State::longest_duration`]). Without a measurement the step's
-//! timeout counts; then the sum is an upper bound and is marked as one. Probes and notices count as zero, because they
-//! take milliseconds.
+//! timeout counts; then the sum is an upper bound and is marked as one. Probes and clone notifications count as zero,
+//! because they take milliseconds.
 //!
 //! Deliberately absent: delays on the nodes (some ms between the end of an action and the commit that others wait for),
 //! and failures.
@@ -83,7 +83,7 @@ impl PredictedOutage {
     }
 }
 
-/// Identifies a step across rounds.
+/// Identifies a step across the planning rounds of a dry run.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StepId {
     pub kind: StepKind,

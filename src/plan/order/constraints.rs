@@ -1,7 +1,8 @@
 //! Adds the edges and blocks that order constraints require.
 //!
-//! Input: the steps, and the [`OrderEdge`]s. Output: edges between the steps of ordered resources; blocks if a required
-//! resource neither runs nor is going to; soft edges if two steps may run in either order, but not together.
+//! Each [`OrderEdge`] adds edges between the steps of its two resources. A step is blocked if a resource that it
+//! requires neither runs nor is going to. Steps that may run in either order, but not together, get soft edges, which
+//! may be reversed to avoid a cycle.
 //!
 //! The steps of an order's `then` are sorted by the key that pairs them with steps of `first`, so that each step of
 //! `first` finds its partners quickly.
@@ -89,9 +90,9 @@ impl StepGraphBuilder<'_, '_> {
                     && first_goes_down
                     && (then.kind == then_reverse_kind || self.migrates_away_from(ordering, &first, then))
                 {
-                    // Add the edge even if the stop of `first` is already committed to the log. That commit may have
-                    // come late, or together with a claim for `then`. The edge does not interrupt a step that its node
-                    // has begun.
+                    // Add the edge even if the log already records that `first` is stopping. That log entry may have
+                    // been committed late, or together with a claim for `then`, so `then` may still need `first`. The
+                    // edge does not interrupt a step that its node has begun.
                     self.graph.graph.add_edge(then.vertex, first.vertex, edge_strength);
                 }
                 // `then` stops because `first` restarts, so it must be down before `first` comes up.
@@ -214,8 +215,8 @@ impl StepGraphBuilder<'_, '_> {
         }
     }
 
-    /// Updates `status` for one order. The order is satisfied if enough of `predecessors` already run. Otherwise this
-    /// records the steps that will start or promote enough of them.
+    /// Updates `status` for one order constraint. The order is satisfied if enough of `predecessors` already run.
+    /// Otherwise this records the steps that will start or promote enough of them.
     fn add_to_status(&self, ordering: &OrderEdge, predecessors: &[InstanceIdx], status: &mut RequirementStatus) {
         let min_instances = ordering.min_instances.unwrap_or(1) as usize;
         let intents = predecessors.iter().map(|first| &self.intents.instances[*first]);

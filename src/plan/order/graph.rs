@@ -117,8 +117,7 @@ pub struct StepVertex {
     pub blocker: Option<InstanceVerdict>,
     /// The node of this step is already carrying it out.
     pub is_running: bool,
-    /// Whether the step still needs its announcement: the replicas of its clone must be notified first, and no
-    /// notification has begun.
+    /// Whether the replicas of the step's clone must be notified before the step, and that notification has not begun.
     pub is_unannounced: bool,
 }
 
@@ -127,8 +126,8 @@ impl StepVertex {
     fn is_permanently_blocked(&self) -> bool {
         match &self.blocker {
             None => false,
-            // Fencing ends a wait for a lost node. A feature that hafen lacks does not count either, because Pacemaker
-            // would carry out the step.
+            // A wait for a lost node is not permanent, because fencing ends it. A block because hafen lacks a feature
+            // is ignored too, because a preview must show that Pacemaker would carry out the step.
             Some(InstanceVerdict::Wait(reason) | InstanceVerdict::Blocked(reason)) => {
                 !matches!(reason, Reason::NotInThisVersion { .. } | Reason::Fencing { .. } | Reason::NodeLost { .. })
             }
@@ -240,8 +239,8 @@ impl Graph {
         })
     }
 
-    /// The clone operations that `node` must announce, so that the replicas are notified. These are its steps that wait
-    /// only for their announcement. Each comes grouped with the same operation on other nodes.
+    /// The clone operations for which `node` must request a notification of the replicas. These are the node's steps
+    /// that wait for nothing but that notification. Each is grouped with the same operation on other nodes.
     pub fn pending_announcements(&self, node: &NodeId) -> Vec<PendingAnnouncement> {
         let mut groups: BTreeMap<(&ResourceId, ActionKind), Vec<ClaimKey>> = BTreeMap::new();
         for vertex in
@@ -411,8 +410,8 @@ impl Graph {
         !self.graph[vertex].is_unannounced && self.is_unobstructed(vertex)
     }
 
-    /// Whether a step has neither a blocker nor a predecessor. It may still need its announcement to the clone's
-    /// replicas.
+    /// Whether a step has neither a blocker nor a predecessor. The replicas of its clone may still have to be notified
+    /// of it.
     pub fn is_unobstructed(&self, vertex: StepIdx) -> bool {
         self.graph[vertex].blocker.is_none() && self.graph.predecessors(vertex).next().is_none()
     }

@@ -1,8 +1,8 @@
 //! `order`: which actions are missing, and which comes before which.
 //!
-//! Input: spec and committed state. Output: a [`Graph`]. First `intents` decides what happens to each claim, and
-//! `steps` turns that into steps. Then the edges are added: within one instance, for clone limits, probes and fencing,
-//! for order constraints, and for notifications. Last, each instance gets a verdict.
+//! The [`Graph`] of actions is built from the spec and the committed state. First `intents` decides what happens to
+//! each claim, and `steps` turns these decisions into steps. Then the edges are added: within one instance, for clone
+//! limits, probes and fencing, for order constraints, and for notifications. Last, each instance gets a verdict.
 //!
 //! Invariants: the same input gives the same graph; there is no step on a node that is not Online; a start comes after
 //! every mandatory predecessor that is going to start, and is blocked if one neither runs nor is going to.

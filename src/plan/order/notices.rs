@@ -1,8 +1,8 @@
 //! Plans the notifications for clones with `notify`: the replicas are notified before and after an operation.
 //!
-//! Input: the notices in the state, each of which announces one operation. Output: a step for every replica that has
-//! not answered a notice yet, and edges from it to the steps that wait for the answer. Steps that nobody has announced
-//! yet are marked.
+//! A notice is a record in the state that announces one operation to the replicas. This module adds a notify step for
+//! every replica that has not answered a notice yet, and makes the affected steps wait for it. It also marks the steps
+//! for which no notice exists yet.
 //!
 //! A step that its node has begun is never delayed. As in Pacemaker, the notifications after an operation come before
 //! the next announcement for the same resource. Starts and promotions do not overlap, because a starting replica could
@@ -38,7 +38,8 @@ impl StepGraphBuilder<'_, '_> {
             }
             let notice = notice_by_operation.get(&(operation, &vertex.step.key)).copied();
             vertex.is_unannounced = notice.is_none();
-            // Announced steps wait for their own notice. The others wait for notices of earlier operations.
+            // A step that a notice has announced waits until the replicas have answered that notice. Other steps wait
+            // until the replicas have been notified of the earlier operations.
             steps_by_notice.entry((resource.clone(), notice)).or_default().push(step.vertex);
         }
         for (notice_id, notice) in &state.notices {

@@ -1,8 +1,7 @@
 //! Orders the steps on a remote node and the steps of the connection over which it is reached.
 //!
-//! Input: the steps. Output: edges. Starts on the node wait for the connection. Stops on the node come before the stop
-//! of the connection. If a Pacemaker guest node is reset by stopping its container, the steps on the guest node come
-//! after that stop.
+//! Starts on a remote node wait for its connection. Stops on the node come before the stop of the connection. If a
+//! Pacemaker guest node is reset by stopping its container, the steps on the guest node come after that stop.
 
 use crate::index::{NodeIdx, ResourceIdx, StepIdx};
 use crate::order::StepGraphBuilder;

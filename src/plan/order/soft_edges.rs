@@ -1,9 +1,9 @@
 //! Adds soft edges: edges that are reversed or dropped if they would form a cycle. They come from `Serialize` orders,
 //! whose steps may run in either order, and from removed resources, whose stop orders may contradict each other.
 //!
-//! Input: the graph so far, and the [`SoftEdge`]s. Output: an edge for each of them, reversed or left out if it
-//! contradicts the rest. The module sorts all steps so that every existing edge is kept, and as many soft edges as it
-//! can. Edges that follow one sorted order cannot form a cycle, so no search for paths is needed.
+//! Each [`SoftEdge`] is added to the graph, or is reversed or left out if it contradicts the other edges. To decide
+//! that, the module sorts all steps into one order that respects every existing edge and as many soft edges as it can.
+//! Edges that follow one sorted order cannot form a cycle, so no search for paths is needed.
 
 use crate::index::{IndexVec, StepIdx};
 use crate::order::StepGraphBuilder;

@@ -130,7 +130,8 @@ impl StepGraphBuilder<'_, '_> {
             | Phase::MigratingTo
             | Phase::Migrated
             | Phase::Reloading => self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false),
-            // The instance may still arrive here. Stop it on the source node first, which ends the transfer.
+            // The migrating instance may still arrive on this node. So stop it on the source node first, which ends the
+            // migration.
             Phase::MigratingFrom => {
                 self.add_step(StepKind::Stop, instance, live_claim.node, reason.clone(), false);
                 for (source, disposition) in
@@ -143,7 +144,7 @@ impl StepGraphBuilder<'_, '_> {
     }
 
     fn must_demote_before_stop(&self, claim: &Claim) -> bool {
-        // Demote only an instance that still runs. For a dead instance, the stop alone ends the claim.
+        // Demote only an instance that still runs. If the service has died, the stop alone ends the claim.
         let still_runs = claim
             .failure
             .as_ref()

@@ -1,7 +1,8 @@
 //! What starts and promotions wait for besides order constraints: limits on replicas, probe results, fencing.
 //!
-//! Input: the steps. Output: edges from stops and demotions that make room, from probes and from fencing; blocks if no
-//! step of this plan ends the wait.
+//! This module makes starts and promotions wait for probes, for fencing, and for the stops and demotions of other
+//! replicas that keep a clone within its limits. If no step of this plan ends such a wait, the waiting step is marked
+//! as blocked.
 
 use crate::InstanceVerdict;
 use crate::index::{InstanceIdx, NodeIdx, ResourceIdx, StepIdx};

@@ -10,8 +10,8 @@ use hafen_model::Score;
 const REMOTE_HOST_PENALTY: i64 = 10_000;
 
 impl Placer<'_, '_> {
-    /// Counts a connection against some node's load for each bundle replica that has no node. Nothing starts there, but
-    /// Pacemaker counts the load in the same way.
+    /// For each bundle replica that has no node, adds the replica's connection resource to the load of some node. The
+    /// connection does not start, but Pacemaker counts it too, and the load breaks ties between nodes.
     pub fn reserve_connections(&mut self, clone: CloneIdx, instances: &[PlacedInstance]) {
         let Some(connection) = self.ctx.clones[clone].connection else { return };
         for number in 0..self.ctx.clones[clone].max_instances as u32 {

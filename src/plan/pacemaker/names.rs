@@ -1,9 +1,9 @@
 //! Names instances for output. Parts of bundles get the names that Pacemaker uses. The connections of guest nodes are
 //! left out.
 //!
-//! Input: the spec, instances. Output: [`InstanceDisplay`]. In placements, a replica `NAME-N` is on its host, in the
-//! role of the resource that runs inside. In actions, the resource inside is on the node `NAME-N`. Only the resource
-//! inside has a role.
+//! Each instance gets an [`InstanceDisplay`]. In the list of placements, the bundle replica `NAME-N` is shown on its
+//! host, in the role of the resource that runs in its container. In the list of actions, that resource is shown on the
+//! node `NAME-N`. No other part of a bundle has a role.
 
 use hafen_model::{Bundle, BundlePart, InstanceId, NodeId, ResourceId, Spec};
 use std::collections::{BTreeMap, BTreeSet};

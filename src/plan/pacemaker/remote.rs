@@ -1,9 +1,9 @@
 //! Classifies nodes that exist only as long as a resource runs: Pacemaker's remote nodes and guest nodes. A guest node
 //! ("guest" in this module) runs inside another resource, its container.
 //!
-//! Input: the [`PlanContext`] with everything else classified. Output: for each such node its class, whether it may be
-//! given instances, and whether it must be reset; also the resources that must restart because something inside them
-//! failed.
+//! This module runs after the rest of the [`PlanContext`] is built. For each such node it decides the availability,
+//! whether the node may be given instances, and whether it must be reset. It also marks the containers that must
+//! restart because a resource inside them failed.
 //!
 //! Pacemaker Remote: a node may be given instances if its connection is going to run, so connections are placed before
 //! everything else. A node without an entry in the state was never admitted. It counts as gone, so that nothing is
@@ -161,7 +161,8 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
         let must_restart = !container_info.instances_to_restart.is_empty();
         status.is_connected &=
             !must_restart && container_info.claims.iter().any(|live_claim| is_healthy(ctx, live_claim));
-        // If there was no connection, nothing was started inside, so the loss of the host leaves nothing unknown.
+        // Without a connection, nothing was started inside the container. So the loss of its host leaves no resource on
+        // the guest node in an unknown state.
         let was_connected = !connection_info.claims.is_empty();
         let is_ending = container_info.claims.iter().any(|live_claim| {
             live_claim.claim.failure.is_some() || (was_connected && ctx.nodes[live_claim.node].is_unclean())
@@ -173,7 +174,8 @@ fn remote_status(ctx: &PlanContext<'_>, node: NodeIdx, has_claims: bool) -> Opti
         status.has_claims = has_claims && !status.is_proven_off;
         let connection_broke =
             failures_on_clean_nodes(ctx, connection).any(|failure| has_claims || is_disconnect(failure));
-        // Without fencing, the only remedy is to connect again.
+        // If fencing is disabled, the node does not count as lost, because connecting again is the only way to recover
+        // it.
         status.is_lost = connection_info.is_managed
             && !status.is_proven_off
             && ctx.spec.cluster.fencing.enabled
@@ -240,7 +242,8 @@ fn will_run(placer: &Placer<'_, '_>, connection: ResourceIdx) -> bool {
     let ctx = placer.ctx;
     let has_failed =
         ctx.resources[connection].claims.first().is_some_and(|live_claim| live_claim.claim.failure.is_some());
-    // A pinned replica may have failed, or may be on a lost node.
+    // Having a node does not prove that the connection runs: a pinned instance keeps its node even if it has failed or
+    // the node is lost.
     placer.placements[ctx.unit_of_resource[connection]].iter().flatten().any(|instance| {
         instance.node.is_some_and(|node| !ctx.nodes[node].is_unclean()) && !(instance.is_pinned && has_failed)
     })

@@ -44,7 +44,7 @@ enum ResourceKind {
     Primitive,
 }
 
-/// The sort key of a colocation: the kind and name of its dependant, then the kind and name of its primary.
+/// The sort key of a colocation: the kind and name of its dependant, then the kind and name of its `with` resource.
 fn name_sort_key<'a>(ctx: &PlanContext<'a>, edge: &ColocationEdge<'_>) -> [(ResourceKind, &'a str); 2] {
     let names = match edge.name.and_then(|name| ctx.spec.colocations.get(name)) {
         Some(colocation) => [&colocation.resource.resource, &colocation.with.resource],
@@ -101,8 +101,8 @@ pub fn round_scaled_score(score: Score, factor: f64) -> Score {
 }
 
 impl Placer<'_, '_> {
-    /// What each replica of a colocation's cloned primary adds to the dependant's node scores. None: the replicas do
-    /// not count separately.
+    /// What each replica of a colocation's cloned `with` resource adds to the dependant's node scores. None: the
+    /// replicas do not count separately.
     ///
     /// The replicas count in the order in which they were placed. A replica without a node lowers the score of every
     /// node. If the dependant is an interleaved clone, only the replica on its best node counts.
@@ -198,9 +198,9 @@ impl Placer<'_, '_> {
 
     /// What a positive colocation of the promoted role adds to a replica's promotion score, with Pacemaker's scoring.
     ///
-    /// The node of the colocation's primary counts only if the colocation is mandatory, or if there are fewer replicas
-    /// than nodes. For an advisory colocation, the primary's own score for `node` counts too. Pacemaker promotes even a
-    /// replica without a promotion score from its agent; hafen does that only in a preview.
+    /// The node of the colocation's `with` resource counts only if the colocation is mandatory, or if there are fewer
+    /// replicas than nodes. For an advisory colocation, the `with` resource's own score for `node` counts too.
+    /// Pacemaker promotes even a replica without a promotion score from its agent; hafen does that only in a preview.
     pub fn promotion_colocation_score(
         &self,
         colocation: &ColocationEdge<'_>,
@@ -224,8 +224,8 @@ impl Placer<'_, '_> {
         if has_agent_score { direct_score + self.primary_suitability(colocation, node) } else { direct_score }
     }
 
-    /// The score that a colocation's primary gives to `node`, scaled by the colocation. If the primary is a group, the
-    /// scores of its later members are added unscaled.
+    /// The score that a colocation's `with` resource gives to `node`, scaled by the colocation. If the `with` resource
+    /// is a group, the scores of its later members are added unscaled.
     fn primary_suitability(&self, colocation: &ColocationEdge<'_>, node: NodeIdx) -> Score {
         let ctx = self.ctx;
         let members = match (ctx.units[colocation.primary], ctx.resources[colocation.primary_resource].group) {

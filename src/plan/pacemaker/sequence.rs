@@ -1,7 +1,8 @@
 //! Sorts the entries of a plan so that they could be done one after the other. An entry is a fencing or an action, such
 //! as a move.
 //!
-//! Input: the graph of steps, and which steps belong to which entry. Output: a [`SequencedEntry`] for each entry.
+//! The order is derived from the graph of steps, given which steps belong to which entry. Each entry is returned as a
+//! [`SequencedEntry`].
 //!
 //! A move is a stop and a start, with steps of other entries between them. So entries can wait for each other: of two
 //! services that move together, the second stops first and starts last. Such entries are sorted by their last steps.
@@ -21,8 +22,8 @@ pub struct SequencedEntry {
     pub after: BTreeSet<usize>,
 }
 
-/// Sorts the entries `0..entry_count` of a plan into an order in which they could be done. A step that belongs to no
-/// entry still passes on the dependencies between other steps.
+/// Sorts the entries `0..entry_count` of a plan into an order in which they could be done. If a step that belongs to no
+/// entry lies between two entries, those entries are still ordered.
 pub fn sequence_entries(
     graph: &StepGraph,
     entry_count: usize,

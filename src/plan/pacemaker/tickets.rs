@@ -1,8 +1,8 @@
 //! Applies tickets: what happens to the resources that depend on a ticket that is not held.
 //!
-//! Input: a [`PlanContext`] with its claims. Output: the same, with resources stopped, unmanaged or not promotable, and
-//! the nodes that must be fenced. A running cluster has no tickets, so nothing changes there. See Pacemaker Explained,
-//! "Multi-Site Clusters and Tickets".
+//! This module changes the [`PlanContext`]: it marks such resources as stopped, unmanaged or not promotable, and
+//! records the nodes that must be fenced. A running cluster has no tickets, so nothing changes there. See Pacemaker
+//! Explained, "Multi-Site Clusters and Tickets".
 //!
 //! Semantics: without its ticket a resource does not run or, if only its promotion depends on the ticket, is not
 //! promoted. `onLoss` says how this is enforced. A ticket that is granted but in standby forces nothing: the default of

@@ -1,8 +1,8 @@
 //! `transition`: a preview of one complete plan, in the terms in which Pacemaker reports a transition.
 //!
-//! Input: spec and state. Output: a [`TransitionOutcome`]: what runs where once the plan has run without failures, the
-//! actions, the nodes that were fenced and those that were switched on. A stop and a start elsewhere are combined into
-//! a move. The serialised form serves to compare planners of Pacemaker clusters.
+//! The [`TransitionOutcome`] says what runs where once the plan has run without failures. It also lists the actions,
+//! and the nodes that were fenced or unfenced. A stop and a start elsewhere are combined into a move. The serialised
+//! form serves to compare hafen's plans with Pacemaker's.
 //!
 //! It computes one [`assign`](crate::assign()), treats it as committed, and computes one order. Then it takes every
 //! step that is not blocked and does not wait for a blocked one. A step that waits for a probe or a fencing of the same

@@ -1,6 +1,7 @@
 //! `assign`: where every instance belongs, in which role, which nodes to fence, and why.
 //!
-//! Input: spec and state. Output: an [`ProposedAssignment`]; its [`changes`](ProposedAssignment::changes) are what the leader proposes.
+//! [`assign`] computes a [`ProposedAssignment`] from the spec and the state. The leader proposes the differences
+//! between it and the committed assignment ([`changes`](ProposedAssignment::changes)).
 //!
 //! The steps, in order: index the input ([`PlanContext`]), choose nodes and roles ([`Placer`]), revoke placements with
 //! unmet requirements, convert indexes back to names, decide fencing, and give each instance a verdict.
@@ -169,8 +170,9 @@ fn collect_verdicts(
                 let claims = ctx.claims_of(member, instance.number);
                 let verdict = match placements.get(&id).and_then(Option::as_ref) {
                     _ if instance.is_pinned => pinned_verdict(instance),
-                    // The instance lacks capacity. If it may still run on a lost node, report that wait: the planner
-                    // evicts other instances for it only after the lost node is proven off.
+                    // No node has capacity for the instance. If the instance may still run on a lost node, report that
+                    // it waits for that node, because the planner evicts other instances only after the lost node is
+                    // proven off.
                     None if placer.capacity_shortages.contains_key(&unit) => {
                         let lost_node_verdict =
                             claims.iter().find_map(|live_claim| lost_claim_verdict(ctx, live_claim));

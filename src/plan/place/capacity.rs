@@ -1,6 +1,7 @@
 //! Capacity: in which order placement units are placed, and which nodes have room for them.
 //!
-//! Input: a [`Placer`] with what was placed so far. Output: a sort key for units, and scores that exclude full nodes.
+//! Given what the [`Placer`] has placed so far, this module computes the sort key of each placement unit, and the
+//! scores that ban full nodes.
 //!
 //! As in Pacemaker Explained, "Utilization": with a placement strategy, the unit with the best score on its current
 //! node is placed first among units of its priority. The planner looks for a node with room for a unit and everything
@@ -95,7 +96,8 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// The node scores of a resource for [`Self::capacity_sort_key`]. They are its own scores plus the scaled scores of
-    /// the resources that it is colocated with. Only the scores of those other resources ban unavailable nodes.
+    /// the resources that it is colocated with. The bans of unavailable nodes are left out of its own scores, but not
+    /// out of the scores of those other resources.
     fn sorting_scores(&self, resource: ResourceIdx) -> NodeScores {
         let mut scores = self.ctx.zero_scores();
         visit_score_parts(self.ctx, resource, &mut |node, delta, source| {

@@ -1,7 +1,7 @@
 //! Collects the colocations: those in the spec, those between members of a group, and those between a container and
 //! what runs inside it.
 //!
-//! Input: the [`PlanContext`]. Output: [`ColocationEdge`]s between placement units, in a fixed order.
+//! Each colocation becomes one or more [`ColocationEdge`]s between placement units. Their order is deterministic.
 //!
 //! Deliberately absent: the effect of a colocation on the scores (see `placer`).
 
@@ -11,15 +11,15 @@ use crate::place::context::PlanContext;
 use hafen_model::{Colocation, Influence, ResourceId, Role, Score};
 use std::cmp::Reverse;
 
-/// A colocation between two placement units. The `dependant` is placed relative to the `primary` (Pacemaker's `rsc` and
-/// `with-rsc`).
+/// A colocation between two placement units. The `dependant` is placed relative to the unit in `primary` (Pacemaker's
+/// `rsc` and `with-rsc`).
 #[derive(Debug, Clone, Copy)]
 pub struct ColocationEdge<'a> {
     /// The name of the colocation in the spec; None: a group or a container implies it.
     pub name: Option<&'a str>,
     pub dependant: UnitIdx,
     pub primary: UnitIdx,
-    /// The member of the `primary` placement unit that must run. It matters for a cloned group, where one member may be
+    /// The member of the colocation's `with` side that must run. It matters for a cloned group, where one member may be
     /// down while others run.
     pub primary_resource: ResourceIdx,
     pub score: Score,
@@ -28,17 +28,17 @@ pub struct ColocationEdge<'a> {
     /// The node label or attribute by which the colocation compares nodes: any node with the same value counts as the
     /// same place. None: only the very same node counts.
     pub node_label: Option<&'a str>,
-    /// Whether the location preferences of the `dependant` count when the `primary` is placed.
+    /// Whether the location preferences of the `dependant` count when the `with` resource is placed.
     pub has_influence: bool,
 }
 
 impl ColocationEdge<'_> {
-    /// Whether the dependant must, or must not, run with the primary: the score is plus or minus infinity.
+    /// Whether the dependant must, or must not, run with the `with` resource: the score is plus or minus infinity.
     pub fn is_mandatory(&self) -> bool {
         self.score.is_infinite() || self.score.is_never()
     }
 
-    /// The share of a dependant's scores that counts for its primary, from -1 to 1.
+    /// The share of a dependant's scores that counts for its `with` resource, from -1 to 1.
     pub fn factor(&self) -> f64 {
         f64::from(self.score.value()) / f64::from(Score::INFINITY.value())
     }
@@ -49,7 +49,7 @@ impl ColocationEdge<'_> {
         (Reverse(self.score.value().abs()), self.priority_sort_key(ctx), ranks)
     }
 
-    /// Sorts colocations by the priority of the dependant, then by that of the primary, the highest first.
+    /// Sorts colocations by the priority of the dependant, then by that of the `with` resource, the highest first.
     pub fn priority_sort_key(&self, ctx: &PlanContext<'_>) -> [Option<Reverse<i32>>; 2] {
         [self.dependant, self.primary]
             .map(|unit| Some(Reverse(ctx.resources[ctx.first_member_of_unit(unit)?].spec.priority)))
@@ -87,7 +87,7 @@ impl<'a> PlanContext<'a> {
         // The members of a group run together anyway.
         let is_redundant = self.unit_of_resource[dependant] == self.unit_of_resource[primary]
             || (is_within_group && score > Score::ZERO);
-        // A colocation with a role that the primary can never have is ignored.
+        // A colocation with a role that the `with` resource can never have is ignored.
         let has_impossible_role = colocation.with.role == Some(Role::Promoted) && !self.is_promotable(primary);
         if is_redundant || has_impossible_role {
             return;
@@ -106,15 +106,16 @@ impl<'a> PlanContext<'a> {
         if !edge.is_mandatory() || is_within_group || self.resources[dependant].clone.is_some() {
             return;
         }
-        // A mandatory colocation of any member binds the first member too, so that the group stays together.
+        // A mandatory colocation of any group member also applies to the first member, so that the group stays
+        // together.
         if !self.quirks.has(Quirk::PartialGroups)
             && let Some(first_member) = self.first_member_of(group)
             && first_member != dependant
         {
             edges.push(ColocationEdge { dependant: self.unit_of_resource[first_member], has_influence: false, ..edge });
         }
-        // A mandatory colocation of a group binds every member, because the first member may be unmanaged on another
-        // node.
+        // A mandatory colocation of a group applies to every member. The later members follow the first one, which may
+        // be unmanaged and so stay on a node that violates the colocation.
         if self.spec.groups.contains_key(&colocation.resource.resource) {
             for member in self.members(&colocation.resource.resource).into_iter().skip(1) {
                 edges.push(ColocationEdge { dependant: self.unit_of_resource[member], has_influence: false, ..edge });

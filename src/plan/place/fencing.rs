@@ -1,6 +1,6 @@
 //! Decides which nodes to fence now, with which fencing level, and from which node.
 //!
-//! Input: the [`PlanContext`] and the placements. Output: the attempts to start now, one per node at most.
+//! The decision depends on the [`PlanContext`] and the placements. At most one fencing attempt starts per node.
 //!
 //! Rules:
 //! - Fence only nodes on which a claim or a waiting start depends.
@@ -8,7 +8,8 @@
 //! - After a failed attempt try the next level. Pause once all levels were tried.
 //! - The executor is another Online node, if possible not the one that last failed with the same level.
 //! - A node that was fenced too often within an hour stays off.
-//! - Levels with untrusted devices come last: they prove nothing, but may end an instance that runs twice.
+//! - Levels with a device whose report "off" is no evidence come last. They prove nothing, but may end an instance that
+//!   runs twice.
 //! - Never use a device that may switch off another node's machine.
 //!
 //! Deliberately absent: the judgement of evidence. `State::apply` decides whether an attempt succeeded and counts.
@@ -65,7 +66,7 @@ pub fn decide_fencing(
 /// The fencing devices whose report "off" is no evidence, each with the reason.
 struct DoubtfulDevices {
     untrusted_devices: BTreeMap<DeviceId, String>,
-    /// The untrusted devices that may switch off another node's machine.
+    /// The fencing devices that may switch off another node's machine. They are never used.
     shared_devices: BTreeMap<DeviceId, String>,
 }
 
@@ -111,7 +112,7 @@ pub fn awaited_nodes(
     }
     let dependencies = NodeDependencies::new(ctx, placements);
     for (node, node_info) in suspect_nodes {
-        // A node for which fencing was requested is awaited too, even if nothing depends on it.
+        // A node for which fencing was requested must be proven off too, even if nothing depends on it.
         let is_fencing_requested = ctx.state.fence_request_reason(node_info.id).is_some();
         if is_fencing_requested || fencing_reason(ctx, &dependencies, node).is_some() {
             awaited_node_ids.insert(node_info.id.clone());
@@ -252,7 +253,8 @@ fn attempts_against<'a>(ctx: &PlanContext<'a>, node: NodeIdx) -> impl DoubleEnde
     ctx.state.attempts.values().filter(move |attempt| &attempt.node == node_info.id && Some(&attempt.boot) == boot)
 }
 
-/// The sort key for the order in which fencing levels are tried. Levels with only trusted devices come first.
+/// The sort key for the order in which fencing levels are tried. Levels come first if the report "off" of all their
+/// devices counts as evidence.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct LevelRank {
     is_untrusted: bool,
@@ -365,8 +367,8 @@ fn shared_devices_reason(ctx: &PlanContext<'_>, node: &NodeId) -> Option<String>
     first_reason
 }
 
-/// Whether an attempt may still succeed: it has no result yet, its deadline has not passed, and its executor is still
-/// there.
+/// Whether a fencing attempt may still succeed: it has no result yet, its deadline has not passed, and the node that
+/// runs its fence agents is still online and has not restarted.
 pub fn is_attempt_open(ctx: &PlanContext<'_>, attempt: &FenceAttempt) -> bool {
     let is_executor_online = ctx.node_indexes.get(&attempt.executor_node).is_some_and(|node| {
         let node_info = &ctx.nodes[*node];

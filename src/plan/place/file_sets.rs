@@ -142,7 +142,8 @@ impl<'a> PlanContext<'a> {
             return;
         }
         let busy_disk = self.state.busy_disk(self.spec, resource_info.id).filter(|busy_disk| match busy_disk {
-            // A guest that was removed from git is about to release its disks.
+            // If the guest that uses the disk was removed from git, it is about to release the disk, so no ban is
+            // needed.
             BusyDisk::InUse { user, .. } => self.resource_indexes.contains_key(user),
             BusyDisk::BeingDestroyed(_) => true,
         });

@@ -1,7 +1,7 @@
 //! Classifies nodes: which may be given instances, which are unclean, which can be fenced.
 //!
-//! Input: spec and state. Output: one [`NodeInfo`] per node that either of them knows, in order of name. All later
-//! steps refer to a node by its index in that list.
+//! Every node that the spec or the state knows gets one [`NodeInfo`], in order of name. All later steps of the planner
+//! refer to a node by its index in that list.
 //!
 //! Invariants: only an Online node with a document, whose role runs resources and which is neither drained, in
 //! maintenance, in standby nor about to be fenced, is [`NodeInfo::is_available`].
@@ -250,12 +250,12 @@ fn current_fence_method(
         return FenceMethod::Impossible(FenceObstacle::NoQuorum);
     }
     let method = configured_fence_method(spec, state.nodes.get(id), document);
-    // With fencing disabled, `Timeout` stands for `assumeOff`, which needs no lease.
+    // With fencing disabled, `Timeout` means waiting for the time in `assumeOff`, which needs no watchdog lease.
     let awaits_lease = method == FenceMethod::Timeout
         && spec.cluster.fencing.enabled
         && availability == NodeAvailability::Suspect
         && state.is_from_live_cluster();
-    // If no lease can prove the node off, report that instead of waiting forever.
+    // If the expiry of the watchdog lease cannot prove the node off, report that instead of waiting forever.
     if awaits_lease && let Err(error) = state.lease_expiry_wait(id) {
         return FenceMethod::Impossible(FenceObstacle::LeaseUnusable(error.to_string()));
     }

@@ -1,6 +1,7 @@
 //! Order constraints between primitives: those in the spec and those that groups imply.
 //!
-//! Input: the [`PlanContext`]. Output: [`OrderEdge`]s in a fixed order, each with the rule that pairs up the instances.
+//! Each constraint becomes one or more [`OrderEdge`]s, in a deterministic order. An edge also says which instances of
+//! its two resources depend on each other.
 //!
 //! A group has started when its last member has, and it begins to stop with its last member. An order constraint on a
 //! group therefore applies to its first or last member, and the edges within the group cover the other members. If a

@@ -4,8 +4,8 @@
 //! failed live migration. This module also finds the node to which a resource's stickiness applies after a move or a
 //! failed move.
 //!
-//! Input: the claims of an uncloned resource, or one claim of a clone. Output: the pinned placement with its reason, or
-//! None if the scores decide.
+//! The functions here examine the claims of an uncloned resource, or one claim of a clone. They return the pinned
+//! placement with its reason, or None if the scores decide.
 
 use crate::index::{NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -119,7 +119,8 @@ impl Placer<'_, '_> {
             ));
         }
         if let Some(node) = self.ctx.drifted_node(resource) {
-            // Keep the current assignment. If the resource should be stopped, it has none and does not get one.
+            // Keep the current assignment. A resource that should be stopped has no assignment, and does not get one
+            // here.
             return Some(PlacedInstance::pinned(
                 self.ctx.assigned_node(resource),
                 Reason::Drift { node: self.ctx.nodes[node].id.clone() },

@@ -1,6 +1,7 @@
 //! Chooses which replicas of a promotable clone are promoted.
 //!
-//! Input: a [`Placer`] in which the clone is placed. Output: [`PlacedInstance::is_promoted`] of its replicas.
+//! The [`Placer`] must already have placed the clone. This module then sets [`PlacedInstance::is_promoted`] for the
+//! chosen replicas.
 //!
 //! As in Pacemaker Explained, "Determining Which Instance is Promoted": the promotion score (the node attribute
 //! `master-RESOURCE`, −1 where there is none), plus locations and colocations for the role Promoted. A replica with a
@@ -265,7 +266,7 @@ impl<'a> Placer<'_, 'a> {
     }
 
     /// Calls `sink` with the effect of each colocation that involves the promoted role of this clone, as dependant or
-    /// as primary.
+    /// as `with` resource.
     fn visit_promotion_colocations(
         &self,
         unit: UnitIdx,

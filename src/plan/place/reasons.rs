@@ -1,6 +1,7 @@
 //! Gives one [`Reason`] why an instance is assigned to a node, leaves a node, or runs nowhere.
 //!
-//! Input: a [`Placer`] during a placement. Output: the strongest reason; free text where no variant fits.
+//! The [`Placer`] asks for these reasons while it places resources. Only the strongest reason is given, as free text if
+//! no variant fits.
 //!
 //! Deliberately absent: the list of all contributions to a score (see `explain`).
 

@@ -1,8 +1,8 @@
 //! Revokes placements with unmet requirements, and lists what must be true before each start.
 //!
-//! Input: a [`Placer`] that placed everything, and the [`OrderEdge`]s. Output: the same placer without the instances
-//! that depend on something that runs nowhere; [`preconditions`] for the assignment, which `State::apply` checks before
-//! it grants a claim.
+//! After the [`Placer`] has placed everything, this module takes the node away from each instance that depends on
+//! something that runs nowhere. It also computes the [`preconditions`] of the assignment, which `State::apply` checks
+//! before it grants a claim.
 //!
 //! Invariant: afterwards no instance is assigned whose mandatory predecessor is assigned nowhere.
 

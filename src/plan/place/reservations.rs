@@ -61,8 +61,8 @@ pub fn add_amounts<'a>(sum: &mut CapacityAmounts<'a>, amounts: impl IntoIterator
     }
 }
 
-/// A running resource that a `Forbidden` colocation would evict from `node` if the colocation's primary were placed
-/// there.
+/// A running resource that a `Forbidden` colocation would evict from `node` if the colocation's `with` resource were
+/// placed there.
 struct EvictedDependant {
     node: NodeIdx,
     resource: ResourceIdx,
@@ -132,8 +132,9 @@ impl Placer<'_, '_> {
             other_node_scores[dependant.node] = Score::NEVER;
         }
         if !ctx.awaits_fencing(resource) {
-            // A placement unit that is not running would gain stickiness on another node. If it prefers the service's
-            // node by more than that, it would move there later anyway, so allow the eviction now.
+            // If the unit does not run yet and starts on another node, it gains stickiness there. If it prefers the
+            // node of the running service by more than that stickiness, it would later move there and evict the service
+            // anyway. So allow the eviction now.
             let is_running = scores.indexes().any(|node| ctx.runs_on(resource, node) && !scores[node].is_never());
             let stickiness =
                 Score::new(if is_running { 0 } else { i64::from(ctx.resources[resource].spec.stickiness) });

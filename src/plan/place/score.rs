@@ -1,7 +1,7 @@
 //! Scores how well each node suits a resource, without regard to colocations.
 //!
-//! Input: the [`PlanContext`], a resource. Output: every part of its score on every node, passed to a callback
-//! (`sink`); [`base_scores`] adds them up. `explain` passes another sink, so that `why` shows exactly what was added.
+//! Every part of a resource's score on every node is passed to a callback (`sink`), and [`base_scores`] adds the parts
+//! up. `explain` passes another callback, so that `hafen why` shows exactly what was added.
 //!
 //! Semantics as in Pacemaker Explained, "Scores", "Location" and "Failure": minus infinity beats everything. A
 //! `Required` location is stricter than Pacemaker's `INFINITY`: it excludes the nodes that it does not name.
@@ -181,7 +181,8 @@ fn eligible_nodes(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Vec<NodeIdx> 
 /// The node to which the stickiness of an uncloned resource applies: where it runs, else where it is assigned.
 pub fn sticky_node(ctx: &PlanContext<'_>, resource: ResourceIdx) -> Option<NodeIdx> {
     let resource_info = &ctx.resources[resource];
-    // An unmanaged resource keeps its stickiness, so that colocated resources stay. Pacemaker drops it.
+    // An unmanaged resource keeps its stickiness, so that colocated resources stay where they are. Pacemaker gives it
+    // no stickiness.
     if resource_info.clone.is_some() || (!resource_info.is_managed && ctx.quirks.has(Quirk::StickyOnlyWhileActive)) {
         return None;
     }

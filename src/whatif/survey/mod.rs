@@ -1,7 +1,7 @@
 //! Tries every loss of up to a given number of components (nodes, racks, links, fencing devices): which resources would
 //! be unplaced, and when would the quorum be lost?
 //!
-//! Input: a spec, the state before, and [`SurveyOptions`]. Output: a [`SurvivalReport`].
+//! [`SurveyOptions`] selects the losses to try, and a [`SurvivalReport`] holds the result. The survey has four steps:
 //!
 //! 1. List the parts that can be lost.
 //! 2. For every combination, find the remaining nodes (`connectivity`).
@@ -188,7 +188,7 @@ pub fn survey(
 /// The index of a [`RepresentativeLoss`], and the unplaced resources to report for it.
 type LossShortfalls<'r> = (usize, Vec<(&'r ResourceId, Shortfall)>);
 
-/// One loss, which stands for all losses with the same effect.
+/// One combination of lost components, which is planned in place of all combinations with the same effect.
 struct RepresentativeLoss {
     failed_components: FailedComponents,
     connectivity: Connectivity,
@@ -440,7 +440,8 @@ fn losable_components(
                 let link_count = cluster_nodes(spec).map(|(_, node)| node.addresses.len()).max().unwrap_or(0);
                 components.extend((0..link_count).map(ClusterComponent::Link));
             }
-            // A device for watchdogs stands for the watchdogs in all nodes. It cannot fail as a whole.
+            // Skip watchdog devices. One such device represents the separate watchdogs of all nodes, so it cannot fail
+            // as a whole.
             ComponentKind::Devices => {
                 let used_devices: BTreeSet<&DeviceId> =
                     cluster_nodes(spec).flat_map(|(_, node)| node.fencing.iter().flatten()).collect();

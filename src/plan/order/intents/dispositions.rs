@@ -94,7 +94,8 @@ fn disposition_of<'a>(
         MultipleActive::StopStart | MultipleActive::StopOnly if is_multiply_active && !live_claim.is_ending() => {
             return ClaimDisposition::Stop(Reason::MultipleActive);
         }
-        // Pacemaker reports a restart even for the instance that it leaves running.
+        // With `StopUnexpected`, Pacemaker reports a restart even for the instance that it leaves running, so a preview
+        // plans a stop for that instance too.
         MultipleActive::StopUnexpected
             if is_multiply_active && ctx.quirks.has(Quirk::MultipleActiveAsWhole) && !live_claim.is_ending() =>
         {

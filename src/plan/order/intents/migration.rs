@@ -23,7 +23,7 @@ pub(super) fn may_migrate(ctx: &PlanContext<'_>, intent: &InstanceIntent<'_>) ->
     // An instance that was found running, because somebody moved it by hand, may migrate back if `can_migrate_live`
     // allows it.
     let origin_allows_migration = !live_claim.claim.found_by_probe || resource_info.can_migrate_live(ctx);
-    // `State::apply` grants a migration by the same rules.
+    // `State::apply` checks the same conditions before it grants a migration, so it would refuse any other.
     let is_allowed_by_state = ctx.state.feature_level >= MIGRATION_LEVEL
         && !ctx.state.is_leased(target_id)
         && !ctx.state.is_leased(source_id)

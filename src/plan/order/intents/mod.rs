@@ -1,10 +1,10 @@
 //! Decides for each claim whether it stays, stops, or is left alone, and then what follows for its dependants.
 //!
-//! Input: the [`PlanContext`] with the *committed* assignment, and the [`OrderEdge`]s. Output: one [`InstanceIntent`]
-//! per instance, with a [`ClaimDisposition`] per claim.
+//! The decisions follow the *committed* assignment and the [`OrderEdge`]s. Each instance gets one [`InstanceIntent`],
+//! which holds a [`ClaimDisposition`] for each of its claims.
 //!
 //! Rules: a claim stays if it is on its assigned node, has the current parameters and has not failed. When an instance
-//! stops, the instances that require it stop too and start again afterwards. Missing knowledge stops nothing:
+//! stops, the instances that require it stop too and start again afterwards. An unknown outcome stops nothing:
 //! dependants of a resource that is still being probed, is stuck, or has a claim on a lost node are left alone.
 //!
 //! Deliberately absent: the order of the actions (see the parent module).

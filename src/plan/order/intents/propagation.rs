@@ -138,8 +138,8 @@ fn propagate_requirement(
             let availabilities = availabilities.get_or_insert_with(|| {
                 alternatives.iter().map(|ordering| RequirementAvailability::new(ctx, ordering, intents)).collect()
             });
-            // If the instance is leaving by migration, its new node counts. What it needs on the old node stays until
-            // it has left.
+            // For an instance that is migrating away, check the requirement on its destination. The required resource
+            // on the source node keeps running anyway until the instance has left.
             let mut node = live_claim.node;
             if live_claim.claim.phase.is_migration_source() && !ctx.quirks.has(Quirk::MigrationAsMove) {
                 node = ctx.migration_target(ordering.then).unwrap_or(node);

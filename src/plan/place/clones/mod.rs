@@ -1,7 +1,6 @@
 //! Places the replicas of a clone.
 //!
-//! Input: a [`Placer`] in which everything that the clone is colocated with is placed. Output: its replicas with their
-//! nodes.
+//! The [`Placer`] must already have placed everything that the clone is colocated with.
 //!
 //! As in Pacemaker Explained, "Clones": a replica stays on its node if that node is among the best. If there are fewer
 //! replicas than nodes, healthy replicas are kept before others. New replicas go to the best nodes, spread evenly. A
@@ -213,8 +212,8 @@ impl Placer<'_, '_> {
         if self.ctx.quirks.has(Quirk::PerInstanceScores) && self.has_spare_nodes(clone) {
             return better_node_count == 0;
         }
-        // A better score alone moves a replica only if the better nodes can take all replicas that are still to be
-        // placed.
+        // The replica leaves its node only if there are at least as many free nodes with a better score as replicas
+        // that still need a node. Otherwise another replica would just take its place.
         better_node_count < slots.remaining_count()
     }
 

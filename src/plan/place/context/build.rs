@@ -244,7 +244,8 @@ impl<'a> PlanContext<'a> {
             if matches!(kind, OverrideKind::Maintenance) {
                 resource_info.is_managed = false;
             }
-            // A move binds only the first member of a group, because the others follow it. A ban binds every member.
+            // A move override applies only to the first member of a group, because the other members follow that one. A
+            // ban applies to every member.
             let is_move = matches!(kind, OverrideKind::Move { .. }) && position_in_group == 0;
             if is_move || matches!(kind, OverrideKind::Ban { .. }) {
                 resource_info.overrides.push(override_entry);

@@ -1,6 +1,7 @@
 //! Indexes the planning problem once, so that later steps refer to nodes, resources and clones by number.
 //!
-//! Input: spec and state. Output: a [`PlanContext`] that borrows both. Only the planner's results contain names again.
+//! The result is a [`PlanContext`], which borrows the spec and the state. Only the planner's final results contain
+//! names again.
 //!
 //! A *unit* is what is placed as one: a single resource, or a whole clone. Each member of a group is a unit of its own;
 //! colocations keep the members together.

@@ -1,13 +1,14 @@
 //! Chooses a node for every placement unit.
 //!
-//! Input: the [`PlanContext`]. Output: for every unit its [`PlacedInstance`]s: node, role and reason.
+//! Each placement unit gets a list of [`PlacedInstance`]s, which hold the node, the role and the reason.
 //!
 //! Units are placed in Pacemaker's order: by priority, and a unit comes after the units that it is colocated with.
 //! Equal ones follow the order of their documents, then their names. A unit's own scores are combined with its
 //! colocations (modules `primaries` and `preferences`) and with capacity.
 //!
-//! Choice of node: highest score, fewest instances, current node, name. A running instance stays where it is if no
-//! other node has a higher score and its own score is positive.
+//! The node with the highest score is chosen. Ties go to the node with the fewest instances, then to the current node,
+//! then to the first name. A running instance stays where it is if no other node has a higher score and its own score
+//! is positive.
 //!
 //! Deliberately absent: order constraints (see `requirements`), and explanations beyond one [`Reason`] per replica (see
 //! `explain`).
@@ -93,7 +94,7 @@ pub struct Placer<'w, 'a> {
     /// apply.
     pub dependant_edges: IndexVec<UnitIdx, Vec<ColocationIdx>>,
     /// For each placement unit: how many of its leading `primary_edges` are resolved. A colocation is resolved when it
-    /// no longer waits for its primary to be placed.
+    /// no longer waits for its `with` resource to be placed.
     resolved_edge_count: IndexVec<UnitIdx, usize>,
     /// The instances of each placement unit, with their nodes. None: the unit is not placed yet.
     pub placements: IndexVec<UnitIdx, Option<Vec<PlacedInstance>>>,

@@ -1,9 +1,9 @@
 //! How the location preferences of colocated resources (the dependants) affect the resource that they follow (the
-//! primary).
+//! colocation's `with` resource).
 //!
-//! Before the primary is placed, each dependant adds its own scores, scaled by the colocation's score. An addition that
-//! would ban every node is skipped (Pacemaker Explained, "Colocation"). The dependants of a dependant count too, scaled
-//! by both colocations.
+//! Before the `with` resource is placed, each dependant adds its own scores, scaled by the colocation's score. An
+//! addition that would ban every node is skipped (Pacemaker Explained, "Colocation"). The dependants of a dependant
+//! count too, scaled by both colocations.
 
 use crate::index::{NodeIdx, NodeScores, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -142,8 +142,8 @@ impl Placer<'_, '_> {
         walk.leave();
     }
 
-    /// Whether the dependant's preferences count for its primary. They do not if the colocation only concerns the
-    /// dependant's promoted role, except with Pacemaker's scoring.
+    /// Whether the dependant's preferences count for its `with` resource. They do not if the colocation only concerns
+    /// the dependant's promoted role, except with Pacemaker's scoring.
     pub fn counts_dependant_preferences(&self, colocation: &ColocationEdge<'_>) -> bool {
         self.ctx.quirks.has(Quirk::PromotionColocations) || colocation.dependant_role != Some(Role::Promoted)
     }
@@ -151,8 +151,8 @@ impl Placer<'_, '_> {
     /// `scores` plus the scaled scores of the colocation's dependant.
     fn with_dependant_scores(&self, colocation: &ColocationEdge<'_>, factor: f64, scores: &NodeScores) -> NodeScores {
         let dependant_scores = self.dependant_base_scores(colocation.dependant);
-        // With a negative colocation, the dependant may have only one allowed node. Then its bans, inverted by the
-        // negative factor, push the primary to the other nodes.
+        // In a negative colocation, the dependant may have only one allowed node. The negative factor then turns its
+        // bans into positive scores, which draw the `with` resource to the other nodes and keep that one node free.
         let counts_bans = factor < 0.0
             && matches!(self.ctx.units[colocation.dependant], PlacementUnit::Primitive(_))
             && self.count_unbanned_nodes(&dependant_scores) == 1;
@@ -213,8 +213,8 @@ impl Placer<'_, '_> {
         same_label_nodes.map(|other| scores[other]).max().unwrap_or(Score::NEVER)
     }
 
-    /// The node scores that a colocation's dependant passes on to its primary. With Pacemaker's scoring, they include
-    /// the dependant's colocations with resources that are already placed.
+    /// The node scores that a colocation's dependant passes on to its `with` resource. With Pacemaker's scoring, they
+    /// include the dependant's colocations with resources that are already placed.
     fn dependant_base_scores(&self, unit: UnitIdx) -> Cow<'_, NodeScores> {
         let own_scores = self.unit_base_scores(unit);
         let resolved_count = self.resolved_edge_count[unit];

@@ -1,7 +1,8 @@
-//! What a placed primary adds to the scores of its dependants, and in which order colocations apply.
+//! How a placed resource changes the scores of the resources that are colocated with it, and in which order colocations
+//! apply.
 //!
-//! In a colocation, the *dependant* follows the *primary* (Pacemaker Explained, "Colocation"). The primary is placed
-//! first. Its node then attracts, repels or binds the dependant.
+//! In a colocation, the *dependant* follows the resource named in `with` (Pacemaker's `with-rsc`). The `with` resource
+//! is placed first. Its node then attracts or repels the dependant, or is the only node allowed for it.
 
 use crate::index::{ColocationIdx, IndexVec, NodeIdx, NodeScores, ResourceIdx, UnitIdx};
 use crate::pacemaker::quirks::Quirk;
@@ -12,7 +13,7 @@ use crate::place::score::{ScoreSource, add_scores};
 use hafen_model::{Role, Score};
 
 /// One pass over the colocations of a placement unit. It first applies the colocations in which the unit is the
-/// dependant (`primaries`), then those in which it is the primary (`dependants`).
+/// dependant (`primaries`), then those in which it is the `with` resource (`dependants`).
 pub struct ColocationPass {
     pub primaries: ColocationFilter,
     pub dependants: ColocationFilter,
@@ -110,8 +111,8 @@ impl<'a> Placer<'_, 'a> {
             || self.uses_positive_colocations(colocation.dependant)
     }
 
-    /// What a colocation adds to the node scores of its dependant, once the primary is placed. The result has several
-    /// entries, applied in order, if each replica of the primary counts separately.
+    /// What a colocation adds to the node scores of its dependant, once the `with` resource is placed. The result has
+    /// several entries, applied in order, if each replica of the `with` resource counts separately.
     fn primary_deltas(&self, colocation: &ColocationEdge<'_>, scores: &NodeScores) -> Vec<NodeScores> {
         if self.ctx.quirks.has(Quirk::PerInstanceScores)
             && let Some(deltas) = self.per_instance_deltas(colocation, scores)
@@ -121,7 +122,7 @@ impl<'a> Placer<'_, 'a> {
         vec![self.colocation_deltas(colocation)]
     }
 
-    /// What a colocation adds to each node score of its dependant, once the primary is placed.
+    /// What a colocation adds to each node score of its dependant, once the `with` resource is placed.
     fn colocation_deltas(&self, colocation: &ColocationEdge<'_>) -> NodeScores {
         let satisfying_nodes = self.nodes_satisfying(colocation);
         let delta_if_satisfied = if colocation.score.is_infinite() { Score::ZERO } else { colocation.score };
@@ -138,8 +139,8 @@ impl<'a> Placer<'_, 'a> {
             .collect()
     }
 
-    /// The nodes that satisfy a colocation: those where the primary runs or, if the colocation names a label, all nodes
-    /// with the same value.
+    /// The nodes that satisfy a colocation: those where the `with` resource runs or, if the colocation names a label,
+    /// all nodes with the same value.
     pub fn nodes_satisfying(&self, colocation: &ColocationEdge<'_>) -> IndexVec<NodeIdx, bool> {
         let primary_nodes =
             self.nodes_running(colocation.primary, colocation.primary_resource, colocation.primary_role);
