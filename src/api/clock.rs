@@ -1,6 +1,7 @@
-//! Converts between this node's wall clock and the agreed time. Pure.
+//! Converts between this node's wall clock and the log clock. This module does no I/O.
 //!
-//! The agreed time is the clock that all nodes share: the leader writes it into the Raft log, in ms since 1970.
+//! The log clock (also called the agreed time) is the clock that all nodes share: the leader writes its time into the
+//! Raft log, in ms since 1970.
 
 use hafen_state::Command;
 use std::time::Duration;
@@ -9,11 +10,11 @@ use std::time::Duration;
 /// s are for committing that entry.
 const MAX_TICK_DELAY_MS: u64 = 35_000;
 
-/// Estimates the current agreed time (the clock in the Raft log). `agreed_ms` is the last committed value, which may be
-/// up to `MAX_TICK_DELAY_MS` old. Returns the wall clock if it is within that range, and otherwise `agreed_ms`.
+/// Estimates the current time by the clock in the Raft log. `agreed_ms` is the last committed value, which may be up to
+/// `MAX_TICK_DELAY_MS` old. Returns the wall clock if it is within that range, and otherwise `agreed_ms`.
 pub fn agreed_now(agreed_ms: u64, wall_ms: u64) -> u64 {
     let is_plausible = (agreed_ms..=agreed_ms.saturating_add(MAX_TICK_DELAY_MS)).contains(&wall_ms);
-    // 0 means that no leader has set the agreed time yet.
+    // 0 means that no leader has written a time into the Raft log yet.
     if is_plausible || agreed_ms == 0 { wall_ms } else { agreed_ms }
 }
 
@@ -23,8 +24,8 @@ pub fn advance_agreed_time(agreed_ms: u64, elapsed: Duration) -> u64 {
     if agreed_ms == 0 { 0 } else { agreed_ms.saturating_add(elapsed.as_millis() as u64) }
 }
 
-/// Converts the expiry times in `commands` from this node's wall clock to the agreed time (the clock in the Raft log).
-/// An override then lasts as long as requested, even if this node's clock is wrong.
+/// Converts the expiry times in `commands` from this node's wall clock to the clock in the Raft log. An override then
+/// lasts as long as requested, even if this node's clock is wrong.
 pub fn convert_to_agreed_time(mut commands: Vec<Command>, agreed_ms: u64, wall_ms: u64) -> Vec<Command> {
     let now_ms = agreed_now(agreed_ms, wall_ms);
     for command in &mut commands {

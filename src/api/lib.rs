@@ -6,13 +6,15 @@
 //!
 //! Imports go one way: `transport` uses `report` and `operate`, which do not use each other. All use `types`.
 //!
-//! Input → output: a [`Backend`] (the daemon) → an axum router, served on the local socket and on the cluster's port.
+//! The daemon provides a [`Backend`]. From it this crate builds an axum router, which is served on the local socket and
+//! on the cluster's port.
 //!
 //! Invariants: every answer has `apiVersion` and `kind`. If the outcome of a request is unknown, the response says so,
 //! and reports neither failure nor success. Every route that changes something needs an operator, on the socket and on
 //! the network.
 //!
-//! Deliberately absent: decisions (`plan`), TLS and identity (`net`), the routes between nodes (the daemon adds them).
+//! Other crates make the placement decisions (`plan`) and handle TLS and node identity (`net`). The daemon adds the
+//! routes that nodes use among themselves.
 
 pub mod client;
 mod clock;

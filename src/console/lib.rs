@@ -1,8 +1,8 @@
 //! The web console: the HTML pages that every node serves on the cluster's HTTPS port.
 //!
 //! `auth` signs people in. `live` serves the pages that follow the cluster, and their event stream. `actions` runs
-//! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and is
-//! pure. `assets` has the style sheet and the scripts.
+//! operations, `edit` turns changes into commits, and `guests` connects to guests. `pages` renders views as HTML and
+//! does no I/O. `assets` has the style sheet and the scripts.
 //!
 //! Invariants: only a POST from one of the console's own pages changes anything. No action runs before its plan was
 //! shown. All text is escaped. A read-only session sees no manifest and no output of an agent.

@@ -193,13 +193,13 @@ pub struct LiveStreamQuery {
 struct PageSubscriber<B> {
     console: Arc<WebConsole<B>>,
     headers: HeaderMap,
-    /// The URL of the page to render again after each change. None for a static page, on which only the line about its
-    /// freshness is updated.
+    /// The URL of the page to render again after each change. None for a static page, on which only the "last updated"
+    /// line is replaced.
     uri: Option<Uri>,
     changes: watch::Receiver<u64>,
     last_sent_page: Option<Arc<Page>>,
-    /// The pause before the page is rendered again. It equals the duration of the last rendering, so that open pages
-    /// leave CPU time for a failover.
+    /// The pause before the page is rendered again. It equals the duration of the last rendering, up to
+    /// `KEEP_ALIVE_INTERVAL`. So an open page cannot keep a CPU busy that the node needs for a failover.
     render_pause: Duration,
 }
 

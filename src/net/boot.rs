@@ -1,12 +1,12 @@
 //! Computes the boot id of a node that runs in a container, and so shares its kernel with the host.
 //!
-//! Input: what the kernel and `/run` report about this environment, and the boot id that this node used last. Output:
-//! the boot id.
+//! The boot id is derived from what the kernel and `/run` report about this environment, and from the boot id that this
+//! node used last.
 //!
-//! When a container ends, everything that ran inside ends too, as on a machine that is switched off. But the kernel's
-//! boot id belongs to the host and stays the same. A restarted container would then have the id of a boot that was
-//! proven off, and the cluster would never accept it again. So the boot id of a container is the kernel's id plus the
-//! start time of its first process and the inode number of its PID namespace.
+//! When a container ends, all processes in the container end too, as on a machine that is switched off. But the
+//! kernel's boot id belongs to the host and stays the same. A restarted container would then have the id of a boot that
+//! was proven off, and the cluster would never accept it again. So the boot id of a container is the kernel's id plus
+//! the start time of its first process and the inode number of its PID namespace.
 //!
 //! Invariants: a machine with its own kernel uses the kernel's boot id alone. A node's boot id never changes while any
 //! of its services may run. So a node switches between the kernel's id and a container id only when the kernel reboots.

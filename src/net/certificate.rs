@@ -4,9 +4,8 @@
 //! other functions create keys and certificates as PEM strings.
 //!
 //! A node's name in TLS is a hash of its name, because manifests allow names that DNS does not (underscores, 128
-//! characters, case-sensitive letters). A certificate is valid for servers and clients. Deliberately absent:
-//! revocation. A node that left the cluster still has a valid certificate, but the routes refuse it because it is no
-//! member.
+//! characters, case-sensitive letters). A certificate is valid for servers and clients. Certificates are never revoked.
+//! A node that left the cluster still has a valid certificate, but the routes refuse it because it is no member.
 
 use super::NetError;
 use hafen_model::{Digest, NodeId};

@@ -1,15 +1,15 @@
 //! The thread that sends and receives heartbeats.
 //!
-//! Input → output: this node's addresses, the peers' addresses, the cluster's key → [`HeartbeatContacts`] on demand,
-//! and a signal when something changed.
+//! It needs this node's addresses, the peers' addresses and the cluster's key. It provides [`HeartbeatContacts`], which
+//! say when each peer's last heartbeat arrived, and it signals when they change.
 //!
 //! There is one UDP socket per link, with the same port number as the HTTPS listener. Address `i` of this node talks to
 //! address `i` of the peers. Heartbeats are UDP datagrams with an HMAC, because TLS would cost more CPU time than
 //! everything else in the daemon. They have their own thread, so neither an fsync nor a busy executor delays them.
 //!
-//! The thread wakes up at least once per interval, reads all datagrams that have arrived, publishes a new snapshot, and
-//! sends. It does not wake up for each datagram, which would be expensive. Arrival times are exact anyway, because they
-//! are the kernel's timestamps.
+//! The thread wakes up at least once per interval, reads all datagrams that have arrived, publishes the updated
+//! contacts, and sends its own heartbeat. It does not wake up for each datagram, which would be expensive. Arrival
+//! times are exact anyway, because they are the kernel's timestamps.
 //!
 //! [`crate::contacts`] records which node was heard when, and [`crate::datagram`] defines the wire format.
 
@@ -122,8 +122,8 @@ impl HeartbeatService {
         self.changes.clone()
     }
 
-    /// A receiver that gets the time of each new snapshot ([`HeartbeatContacts::as_of`]), at least once per heartbeat
-    /// interval. Use it to watch how long a peer stays silent.
+    /// A receiver that gets the time of each update of the heartbeat contacts ([`HeartbeatContacts::as_of`]), at least
+    /// once per heartbeat interval. Use it to watch how long a peer stays silent.
     pub fn snapshot_times(&self) -> watch::Receiver<Duration> {
         self.snapshot_times.clone()
     }
@@ -145,7 +145,7 @@ impl HeartbeatService {
         self.shared.set_peers(peers);
     }
 
-    /// Changes this node's own addresses, from the next beat on.
+    /// Changes this node's own addresses, from the next heartbeat on.
     pub fn set_links(&self, links: &[IpAddr], port: u16) -> Result<(), NetError> {
         let links = socket_addresses(links, port);
         let peers = {
@@ -178,7 +178,7 @@ impl Drop for HeartbeatService {
     fn drop(&mut self) {
         self.shared.should_stop.store(true, Ordering::Relaxed);
         if let Some(thread) = self.thread.take() {
-            // The thread ends at its next beat. If it panicked, the panic hook has reported that.
+            // The thread ends when it next wakes up. If it panicked, the panic hook has reported that.
             let _ended = thread.join();
         }
     }
@@ -244,8 +244,8 @@ impl HeartbeatWorker {
         }
     }
 
-    /// Processes all datagrams that have arrived, then publishes the time of the new snapshot. Returns the heartbeat
-    /// interval and the change count of the table.
+    /// Processes all datagrams that have arrived, then publishes the time at which the heartbeat contacts were updated.
+    /// Returns the heartbeat interval and the change count of the table.
     fn receive_all(&self) -> (Duration, u64) {
         let previous_read_time = {
             let mut state = self.shared.lock();
@@ -302,8 +302,7 @@ impl HeartbeatWorker {
                 for (_, address) in
                     peer.link_addresses().into_iter().filter(|(address_link, _)| *address_link == usize::from(link))
                 {
-                    // Ignore send errors. To the peer, an unsent heartbeat looks like a lost one, and it detects the
-                    // broken link that way.
+                    // Ignore send errors. The peer misses the heartbeat, and so detects the broken link by itself.
                     let _lost = socket.send_to(&datagram, SocketAddr::new(address, peer.port));
                 }
             }

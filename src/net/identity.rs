@@ -1,12 +1,12 @@
 //! The files under `DATA_DIR/identity` that make this machine a member of one cluster.
 //!
-//! Input → output: the data directory → [`NodeIdentity`]; `init` and `join` write it once.
+//! `hafen init` or `hafen join` writes these files once. [`NodeIdentity`] holds their content.
 //!
 //! Invariants: the directory is complete or absent (written under another name, then renamed). Keys that group or
 //! others can read are refused. Every node receives the CA's key when it joins, so that any node can admit a new one
 //! while others are down. The key cannot be limited to voters, because a node gets its role from the manifests only
-//! after it has joined. So whoever steals a node's disk can create members. Deliberately absent: membership. Having an
-//! identity does not prove that this node is still a member of the cluster.
+//! after it has joined. So whoever steals a node's disk can create members. Having an identity does not prove that this
+//! node is still a member of the cluster.
 
 use super::certificate::{self, KeyAndCertificate};
 use super::{JoinGrant, JoinKey, NetError};

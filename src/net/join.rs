@@ -1,12 +1,12 @@
 //! The client side of `hafen join`, which adds a machine to a cluster: the messages, the new node's key, and its HTTP
 //! client.
 //!
-//! Input → output: a [`JoinToken`] → [`PinnedClient`] → POST of a [`JoinRequest`] → [`JoinGrant`] →
-//! [`crate::NodeIdentity::store_joined`].
+//! The new node builds a [`PinnedClient`] from a [`JoinToken`], and posts a [`JoinRequest`]. It receives a
+//! [`JoinGrant`], which [`crate::NodeIdentity::store_joined`] writes to disk.
 //!
 //! Invariants: the joining node talks only to a server whose certificate chain leads to the CA in the token, so only
-//! members receive the secret. The private key never leaves the joining node. Deliberately absent: the route that
-//! answers, and the store of tokens.
+//! members receive the secret. The private key never leaves the joining node. The server side of a join, and the
+//! storage of tokens, are in other crates.
 
 use super::token::{TokenId, TokenSecret};
 use super::{JoinToken, NetError, PeerAddr, certificate, peers, tls};

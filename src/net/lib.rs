@@ -10,8 +10,8 @@
 //! wall clock. Certificates are valid at any wall time. The caller passes the time that decides whether a token has
 //! expired.
 //!
-//! Deliberately absent: HTTP routes, the store of tokens, decisions about suspicion. Errors: one enum,
-//! [`NetError`].
+//! This crate has no HTTP routes, stores no tokens, and does not decide whether a node is suspect. [`NetError`] is its
+//! general error type.
 
 pub mod boot;
 pub mod certificate;

@@ -1,8 +1,7 @@
 //! The HTTPS listener: accepts connections, does the TLS handshake, and passes requests with the peer's certificate to
 //! a router.
 //!
-//! Input → output: a bound TCP listener, TLS settings and a router → requests for the router, each with a [`PeerCert`]
-//! extension.
+//! Each request reaches the router with a [`PeerCert`] extension.
 //!
 //! A stalled handshake blocks no other connection. It is closed after [`HANDSHAKE_TIMEOUT`], or earlier if too many
 //! newer handshakes are running.
@@ -10,7 +9,8 @@
 //! A client without a certificate is anonymous. Anonymous clients share [`MAX_ANONYMOUS_CONNECTIONS`] slots, and an
 //! idle one loses its slot. Cluster members have separate slots, so they are never displaced.
 //!
-//! After a failed accept the listener tries again. It does no authorisation; the routes do that.
+//! If accepting a connection fails, the listener tries again. The listener does not check what a client may do; the
+//! routes check that.
 
 use super::certificate;
 use axum::Router;
@@ -39,7 +39,7 @@ use tracing::{debug, warn};
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The maximum number of concurrent TLS handshakes. A further connection closes the oldest handshake. A member needs
 /// only milliseconds for its handshake, so an attacker would have to open this many new connections in that time to
-/// lock it out.
+/// lock the member out.
 pub const MAX_HANDSHAKES: usize = 256;
 /// The limit of connections without a certificate; far more than people and browsers open.
 pub const MAX_ANONYMOUS_CONNECTIONS: usize = 256;

@@ -1,15 +1,16 @@
 //! Sends requests to other nodes, and fails over between their network links.
 //!
-//! Input → output: the addresses of the peers ([`PeerClients::set_peers`]), the state of their links
-//! ([`PeerClients::set_link_state`]) → [`PeerClients::post`].
+//! The daemon sets the addresses of the peers ([`PeerClients::set_peers`]) and the state of their links
+//! ([`PeerClients::set_link_state`]). It then sends requests with [`PeerClients::post`].
 //!
 //! A *link* is one network: this node reaches address `i` of a peer from its own address `i`. Each (peer, link) has its
 //! own client with a persistent HTTP/2 connection. A request takes the first link that is believed up and did not fail
 //! recently. It moves to the next link when the connection fails. If the caller says that the request may be repeated,
 //! it also moves on when a link does not answer in time; the time-out is then divided among the links.
 //!
-//! Invariants: [`NetError::NotSent`] is returned only if no attempt can have reached the peer. A request that may not
-//! be repeated is sent at most once. The peer must show the certificate of the intended node, whatever its address.
+//! Invariants: [`NetError::NotSent`] is returned only if the request cannot have reached the peer over any link. A
+//! request that may not be repeated is sent at most once. The peer must show the certificate of the intended node,
+//! whatever its address.
 
 use super::{HeartbeatContacts, LinkState, NetError, NodeIdentity, certificate, clock, tls};
 use axum::body::Bytes;
@@ -32,7 +33,7 @@ const FAILED_LINK_BACKOFF: Duration = Duration::from_secs(1);
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
 /// How long to wait for the answer to an HTTP/2 keep-alive ping.
 const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(2);
-/// The maximum length of an answer; a longer one is an error. The longest answers are chunks of a snapshot.
+/// The maximum length of an answer; a longer one is an error. The longest answers are chunks of a Raft snapshot.
 pub const MAX_RESPONSE_BYTES: usize = 64 << 20;
 /// The maximum length of an error's body; the rest is cut off.
 pub const MAX_ERROR_BODY_BYTES: usize = 64 << 10;
@@ -280,7 +281,7 @@ impl PeerClients {
         }
     }
 
-    // Every statement leaves the table consistent, so ignore a poisoned lock.
+    // Ignore a poisoned lock: every single write leaves the table of peers consistent, so a panic cannot corrupt it.
     fn read_table(&self) -> RwLockReadGuard<'_, BTreeMap<NodeId, PeerLinks>> {
         self.0.table.read().unwrap_or_else(PoisonError::into_inner)
     }

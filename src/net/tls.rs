@@ -1,7 +1,8 @@
-//! TLS settings. Both sides use certificates of the cluster's CA, and only TLS 1.3, because every client is hafen
-//! itself or recent.
+//! TLS settings. Both sides use certificates of the cluster's CA, and only TLS 1.3, because every client is either
+//! hafen itself or recent enough to support that version.
 //!
-//! Input → output: an identity → [`server_config`], [`client_config`]; a fingerprint → the client of a joining node.
+//! [`server_config`] and [`client_config`] build the settings from a node's identity. A joining node has no identity
+//! yet, so its settings are built from the fingerprint of the CA.
 //!
 //! Invariants: a client accepts a server only if its certificate has the name of the intended node. A server accepts a
 //! client without a certificate (browsers, joining nodes; the routes decide what it may do), but never a client with a

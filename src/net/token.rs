@@ -2,9 +2,9 @@
 //!
 //! [`JoinToken`] converts to and from that string. [`check`] verifies a token's secret against the cluster's record.
 //!
-//! Invariants: the cluster stores only a hash of the secret, so nobody can join with the content of the log or a
-//! snapshot. A token works once: the command that accepts it also marks it as used. A secret has 256 bits and cannot be
-//! guessed, so failed attempts are not counted.
+//! Invariants: the cluster stores only a hash of the secret, so nobody can join with the content of the Raft log or of
+//! a Raft snapshot. A token works once: the command that accepts it also marks it as used. A secret has 256 bits and
+//! cannot be guessed, so wrong guesses need no rate limit.
 
 use super::NetError;
 use super::identity::{hex, random_bytes};
@@ -103,8 +103,8 @@ pub fn check(
     required_role: TokenRole,
     now_ms: u64,
 ) -> Result<(), TokenError> {
-    // Compare the hashes, so that the duration reveals nothing about the secret. Check the secret first: a caller
-    // without it learns nothing else about the token.
+    // Compare the hashes, so that the time of the comparison reveals nothing about the secret. Check the secret first:
+    // a caller without it learns nothing else about the token.
     let record = record.filter(|record| record.secret_hash == secret.hash()).ok_or(TokenError::Unknown)?;
     if record.role != required_role {
         Err(TokenError::WrongRole { found: record.role, wanted: required_role })

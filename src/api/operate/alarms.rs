@@ -1,4 +1,4 @@
-//! Turns `hafen ack` into a command. Pure.
+//! Turns `hafen ack` into a command. This module does no I/O.
 
 use super::{PreparedOperation, member_resources, resolve_node, resolve_resource};
 use crate::compat::names_in_alarm;
@@ -38,8 +38,8 @@ pub(super) fn acknowledge(
     Ok(PreparedOperation::new(commands, WaitFor::Nothing, summary))
 }
 
-/// The names to look for in alarms. For a node this is its name. For a resource, group or clone it is its name and
-/// those of its members.
+/// The names by which the text of an alarm may mention `subject`. For a node or a single resource, that is only its
+/// name. For a group or clone, the names of its members count too.
 fn names_of_subject(state: &State, subject: &str) -> Result<BTreeSet<String>, ApiError> {
     let mut names = BTreeSet::from([subject.to_owned()]);
     if resolve_node(state, subject).is_ok() {

@@ -1,13 +1,13 @@
 //! Checks `hafen fence confirm`, with which an operator states that a node is off. The statement is refused while any
 //! node still receives heartbeats from that node.
 //!
-//! Input → output: the heartbeats that this node and its peers have received ([`HeartbeatContacts`]) → success, or an
-//! error that says which node last heard the allegedly dead node. Pure.
+//! The check reads the heartbeats that this node and its peers have received ([`HeartbeatContacts`]). Its error says
+//! which node last received one from the node that is claimed to be off. This module does no I/O.
 //!
 //! A suspect node may still send heartbeats: a failed stop or an operator's request to fence it also makes it suspect.
-//! The log contains no heartbeats, so the node that handles the request checks its own heartbeat table. If it lacks
-//! information, it refuses. That happens when it has only just begun to listen, or when it has no recent report from
-//! the leader.
+//! The log contains no heartbeats, so the node that handles the request checks its own heartbeat table. It also refuses
+//! if that table lacks information: when its daemon has only just begun to listen for heartbeats, or when it has no
+//! recent report from the leader.
 
 use super::{PreparedOperation, resolve_node};
 use crate::error::{ApiError, ErrorCode};
@@ -47,7 +47,8 @@ pub(super) fn check_boot(node: &NodeId, current_boot: &BootId, requested_boot: O
     }
 }
 
-/// Refuses the statement that `boot` of `node` is off, unless no node has heard it for `required_silence`.
+/// Refuses the statement that `boot` of `node` is off, if any node has received a heartbeat from that boot within
+/// `required_silence`.
 pub fn refuse_if_heard(
     contacts: &HeartbeatContacts,
     leader: Option<&NodeId>,

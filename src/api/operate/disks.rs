@@ -1,4 +1,4 @@
-//! Turns an operator's decision about the disk of a guest into a command. Pure.
+//! Turns an operator's decision about the disk of a guest into a command. This module does no I/O.
 
 use super::{PreparedOperation, state_after};
 use crate::error::{ApiError, ErrorCode};

@@ -1,8 +1,8 @@
 //! Builds the result of `hafen fence check`: can this node use the fencing devices of the other nodes right now?
 //!
-//! Input → output: the state, a request, and the results of the device checks so far → one row for each pair of a
-//! device and a node that it fences. The `reconcile` crate runs the checks. A result counts only if its check began
-//! after the request, because somebody may have corrected a password a moment ago. Pure.
+//! The result has one row for each pair of a device and a node that it fences. The `reconcile` crate runs the checks. A
+//! result counts only if its check began after the request, because an older result may be outdated, for example after
+//! somebody has corrected the device's password. This module does no I/O.
 
 use super::{resolve_node, target_spec};
 use crate::error::{ApiError, ErrorCode};

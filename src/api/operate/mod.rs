@@ -1,10 +1,10 @@
 //! Turns an operator's request into commands: drain, move, stop, maintenance, cleanup, confirm.
 //!
-//! Input → output: the state and an [`OperateRequest`] → the commands, the condition to wait for, and a line of text
-//! for the operator; or a refusal. `State::apply` decides whether a command is *allowed*. This module only refuses
-//! requests that would have no effect or would do harm. `force` overrides these refusals.
+//! An [`OperateRequest`] that is not refused becomes the commands for the Raft log, the condition that the client waits
+//! for, and a line of text for the operator. `State::apply` decides whether a command is *allowed*. This module only
+//! refuses requests that would have no effect or would do harm. With `force`, the operator can skip such safety checks.
 //!
-//! It is pure, and imports neither `report` nor `transport`.
+//! This module does no I/O, and imports neither `report` nor `transport`.
 
 mod alarms;
 pub(crate) mod confirm_off;

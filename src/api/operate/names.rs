@@ -1,4 +1,4 @@
-//! Resolves the names in a request, and suggests a name if one is unknown. Pure.
+//! Resolves the names in a request, and suggests a name if one is unknown. This module does no I/O.
 
 use crate::error::{ApiError, ErrorCode};
 use hafen_model::{FileSetId, Kind, NodeId, ResourceId, Spec, TargetRole};

@@ -1,4 +1,5 @@
-//! The operations that set or end an override: drain, move, ban, stop, maintenance and suspend. Pure.
+//! The operations that set or end an override: drain, move, ban, stop, maintenance and suspend. This module does no
+//! I/O.
 
 use super::PreparedOperation;
 use super::names::{
@@ -85,8 +86,8 @@ impl OverrideRequest<'_> {
         let name = resolve_resource(self.state, resource)?;
         let members: BTreeSet<ResourceId> = member_resources(self.state, &name).into_iter().collect();
         let mut commands = Vec::new();
-        // A `Stop` override that also covers other resources, such as one for the whole group, stays in force. It is
-        // remembered for the error message.
+        // A `Stop` override that also covers other resources, such as one for the whole group, stays in force. Remember
+        // the first such override, so that the error message can name it.
         let mut wider_stop = None;
         for (id, override_) in &self.state.overrides {
             let OverrideScope::Resource(stopped_resource) = &override_.scope else { continue };

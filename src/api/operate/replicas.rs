@@ -1,4 +1,4 @@
-//! Operations on replicated services: `hafen promote` and `hafen rejoin`. Pure.
+//! Operations on replicated services: `hafen promote` and `hafen rejoin`. This module does no I/O.
 
 use super::{PreparedOperation, resolve_node, resolve_resource, state_after};
 use crate::error::{ApiError, ErrorCode};

@@ -1,4 +1,4 @@
-//! Turns `hafen confirm` and `hafen rollback` into commands. Pure.
+//! Turns `hafen confirm` and `hafen rollback` into commands. This module does no I/O.
 
 use super::PreparedOperation;
 use crate::error::{ApiError, ErrorCode};

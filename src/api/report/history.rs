@@ -1,4 +1,4 @@
-//! What a node remembers of the last 30 days: the events, and what ran where. Pure.
+//! What a node remembers of the last 30 days: the events, and what ran where. This module does no I/O.
 
 use crate::types::{MapView, Marks, OverviewView};
 use crate::{ApiError, ErrorCode};
@@ -23,13 +23,14 @@ pub struct HistoryDelta {
     pub marks: BTreeMap<String, Marks>,
 }
 
-/// The events and status changes of the last 30 days, as a list of deltas. Expired deltas are merged into the oldest
-/// remaining one.
+/// The events and status changes of the last 30 days, as a list of steps (deltas). When a step expires, its resource
+/// statuses are merged into the next step, so that the oldest step always lists all resources.
 #[derive(Default)]
 pub struct History {
     deltas: VecDeque<HistoryDelta>,
     latest_marks: BTreeMap<String, Marks>,
-    /// The number of events plus changed resources in all deltas but the oldest.
+    /// The size of the history: the number of events and of status changes of resources. The oldest step does not
+    /// count, because it lists all resources.
     item_count: usize,
 }
 
@@ -55,13 +56,13 @@ impl HistoryDelta {
 }
 
 impl History {
-    /// All deltas, the oldest first.
+    /// All steps of the history, the oldest first. Each holds the changes since the step before it.
     pub fn deltas(&self) -> &VecDeque<HistoryDelta> {
         &self.deltas
     }
 
-    /// The resources whose status per node differs from the newest delta, with their current status. A resource that is
-    /// no longer on any node gets an empty entry.
+    /// The resources whose status per node differs from the last one that the history has recorded, with their current
+    /// status. A resource that is no longer on any node gets an empty entry.
     pub fn changed_marks(&self, current_marks: &BTreeMap<String, Marks>) -> BTreeMap<String, Marks> {
         let mut changed_resources = BTreeMap::new();
         for name in current_marks.keys().chain(self.latest_marks.keys()) {
@@ -107,7 +108,8 @@ impl History {
         self.deltas.front().map_or(now_ms, |first| first.at_ms).max(now_ms.saturating_sub(RETENTION_MS))
     }
 
-    /// The position of the delta that covers a log entry. None if the entry is older than all deltas.
+    /// The position in the history of the step that records the Raft log entry `index`. None if the entry is older than
+    /// the whole history.
     pub fn position_of(&self, index: u64) -> Option<usize> {
         self.deltas.partition_point(|delta| delta.first_index() <= index).checked_sub(1)
     }

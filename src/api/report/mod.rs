@@ -1,4 +1,4 @@
-//! Turns the cluster's state into what people read: status, overview, plans and explanations. Pure.
+//! Turns the cluster's state into what people read: status, overview, plans and explanations. This module does no I/O.
 //!
 //! This module builds on `types`, and imports neither `operate` nor `transport`.
 

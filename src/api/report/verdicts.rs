@@ -1,7 +1,7 @@
 //! Turns the planner's verdicts into the views of the API.
 //!
-//! Input → output: spec, state and action graph → a [`VerdictView`] for each instance. A verdict says whether an
-//! instance is as desired, has an action in progress, waits, or is blocked.
+//! It builds a [`VerdictView`] for each instance from the manifests, the state and the graph of planned actions. A
+//! verdict says whether an instance is as desired, has an action in progress, waits, or is blocked.
 
 pub use super::problems::degrading_conditions;
 pub use super::why::resource::why_view;
@@ -43,7 +43,7 @@ fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Instan
     let mut verdicts = plan::assign(spec, state).verdicts;
     for (instance, verdict) in graph.verdicts() {
         // A verdict of `Keep` or `Act` from `plan::assign` only says that the instance has a node. The action graph
-        // knows more.
+        // also knows whether the instance's actions must wait, so its verdict is preferred.
         let is_unspecific = matches!(verdicts.get(instance), None | Some(InstanceVerdict::Keep | InstanceVerdict::Act));
         if is_unspecific || matches!(verdict, InstanceVerdict::Blocked(_)) {
             verdicts.insert(instance.clone(), verdict.clone());
@@ -52,7 +52,8 @@ fn merged_verdicts(spec: &Spec, state: &State, graph: &Graph) -> BTreeMap<Instan
     verdicts
 }
 
-/// Adds a verdict for each clone that is stopped on purpose. It has no instances, so the planner gives it none.
+/// Adds a verdict for each clone that is stopped on purpose. Such a clone has no instances, so the planner gives it no
+/// verdict.
 fn add_stopped_clones(
     spec: &Spec,
     operator_stops: &OperatorStops<'_>,
@@ -127,8 +128,8 @@ pub(crate) fn verdict_view(instance: &InstanceId, verdict: &InstanceVerdict) -> 
     VerdictView { next, held_up: blockers::held_up_by(reason), ..VerdictView::new(kind, reason.to_string()) }
 }
 
-/// Adds the remedy to the verdict of an instance without a node: it suggests `hafen undrain`, or names failures as the
-/// cause.
+/// Adds to the verdict of an instance without a node what would let it run again. If ending a drain would help, the
+/// verdict suggests `hafen undrain`. If clearing failures would help, it names the failures as the cause.
 fn with_remedy(view: VerdictView, remedy: Option<&Remedy>) -> VerdictView {
     match remedy {
         Some(Remedy::Undrain(node)) => {

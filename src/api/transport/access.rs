@@ -1,10 +1,10 @@
 //! The table of all routes, with the access that each route needs.
 //!
-//! Input → output: a listener and a caller → whether the caller may use a route. Every caller on the local socket is an
-//! operator, because the socket's file mode admits only root and the group `hafen`. On the network a bearer token makes
-//! the caller a viewer or an operator. Without a token only two routes are open: `join`, whose request carries its own
-//! secret, and `webhook`, which reveals nothing. Routes between nodes are not in this table: the daemon adds them, and
-//! they need a node certificate.
+//! Whether a caller may use a route depends on the listener through which the request arrived. Every caller on the
+//! local socket is an operator, because the socket's file mode admits only root and the group `hafen`. On the network a
+//! bearer token makes the caller a viewer or an operator. Without a token only two routes are open: `join`, whose
+//! request carries its own secret, and `webhook`, which reveals nothing. Routes between nodes are not in this table:
+//! the daemon adds them, and they need a node certificate.
 
 use crate::error::{ApiError, ErrorCode};
 use axum::http::Method;
@@ -15,9 +15,9 @@ use hafen_net::TokenError;
 pub enum Access {
     /// No bearer token is needed. The handler itself checks a secret or signature in the request, if one is required.
     Anyone,
-    /// The caller may read.
+    /// The route needs at least a viewer: a caller who may read the cluster's state.
     Viewer,
-    /// The caller may change something.
+    /// The route needs an operator: a caller who may change the cluster.
     Operator,
     /// The caller must be on this machine, because the route concerns its processes, repository or secrets.
     Local,

@@ -51,7 +51,7 @@ pub trait ClusterBackend: Send + Sync + 'static {
     fn state(&self) -> Arc<State>;
     /// The Raft leader and the voters. A node without contact to a majority reports no leader.
     fn leadership(&self) -> Leadership;
-    /// When this node and the others last heard each node.
+    /// When this node and its peers last received a heartbeat from each node.
     fn contacts(&self) -> HeartbeatContacts;
     /// This node's clock, in ms since 1970.
     fn wall_ms(&self) -> u64;
@@ -151,7 +151,8 @@ pub trait AuthBackend: ClusterBackend {
 
 /// Handles webhooks from a git server such as GitHub, GitLab or Gitea.
 pub trait WebhookBackend: ClusterBackend {
-    /// Handles a hint that `source.url` has new commits. The sender may be unknown.
+    /// Handles a webhook that says that the git repository at `source.url` may have new commits. The sender of the
+    /// webhook may be unauthenticated.
     fn source_changed(&self);
     /// The rate limiter for webhooks, and the counts of accepted and refused ones.
     fn webhooks(&self) -> &Webhooks;

@@ -54,8 +54,8 @@ impl EventStore {
         *self.history() = history;
     }
 
-    /// Adds to the history what has happened up to `index`. `marks` says what runs where now. `now_ms` is the timestamp
-    /// to use if there is no event to take one from. Returns whether the history has changed.
+    /// Adds the events up to the log entry `index` to the history. `marks` says what runs where now. `now_ms` is the
+    /// timestamp to use if there is no event to take one from. Returns whether the history has changed.
     pub fn record_history(&self, index: LogIndex, marks: &BTreeMap<String, Marks>, now_ms: u64) -> bool {
         let mut history = self.history();
         let recorded_index = LogIndex(history.deltas().back().map_or(0, |delta| delta.index));

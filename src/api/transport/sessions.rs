@@ -1,7 +1,7 @@
 //! Creates, finds and ends the sessions of the console. Only digests of their secrets are stored.
 //!
-//! Sessions are stored in the log. A node that cannot commit one keeps it in memory instead. Such a session may only
-//! read, because no other node could end it.
+//! Sessions are stored in the log. A node that cannot commit one keeps it in memory instead. Such a session is
+//! read-only, because an operator on another node could not revoke it.
 
 use super::backend::{AuthBackend, ClusterBackend};
 use super::lock;

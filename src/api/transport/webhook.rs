@@ -4,15 +4,16 @@
 //! as always. A repeated or late message therefore costs one fetch, and there is at most one per second. If the Cluster
 //! document sets `source.webhook`, only senders that know this secret may send hints.
 //!
-//! Input → output: secret, headers and body → [`WebhookSender`] or [`WebhookRefusal`]. Known forms:
+//! Checking a message's headers and body against the secret yields a [`WebhookSender`] or a [`WebhookRefusal`]. These
+//! forms of signature are known:
 //! - GitHub: `X-Hub-Signature-256: sha256=HEX`, the HMAC-SHA256 of the body;
 //! - Gitea, Forgejo, Gogs: the same as bare hex, in `X-Gitea-Signature`, `X-Forgejo-Signature` or `X-Gogs-Signature`;
 //! - GitLab: the secret itself in `X-Gitlab-Token`; or, with a signing token, `webhook-signature: v1,BASE64`, the
 //!   HMAC-SHA256 of `webhook-id.webhook-timestamp.body` (the Standard Webhooks specification).
 //!
 //! Invariants: the time of a comparison does not depend on the message. No error or log message contains the secret or
-//! the received signature. Deliberately absent: the content of the message (its branch or author), and the age of a
-//! signature, because a repeated hint is harmless.
+//! the received signature. This module ignores the content of the message (its branch or author) and the age of a
+//! signature, because a replayed webhook only causes a harmless fetch.
 
 use super::lock;
 use crate::types::{WebhookRefusalView, WebhookView};
@@ -32,8 +33,8 @@ pub const BODY_TIMEOUT: Duration = Duration::from_secs(10);
 /// How many webhook bodies may be in memory at the same time. Unauthenticated callers can send them, so the memory must
 /// be limited.
 const MAX_CONCURRENT_BODIES: usize = 4;
-/// How many messages may arrive at once. After that, [`MESSAGES_PER_SECOND`] applies. A forge sends one message per
-/// push.
+/// How many webhooks the rate limit accepts in one burst. After that, [`MESSAGES_PER_SECOND`] applies. A git server
+/// sends one webhook per push.
 const MAX_BURST: u32 = 20;
 const MESSAGES_PER_SECOND: f64 = 5.0;
 /// The shortest time between two log lines about refusals. All refusals are counted.
@@ -122,7 +123,8 @@ pub fn verify(secret: &[u8], headers: &HeaderMap, body: &[u8]) -> Result<Webhook
             SignatureFormat::Secret => is_same_secret(secret, value),
             SignatureFormat::StandardWebhooks => is_standard_signature(secret, headers, body, value),
         };
-        // Check all headers even after a valid one, so that the duration does not show which one matched.
+        // Check all signature headers even after a valid one, so that the response time does not reveal which header
+        // matched.
         if result.is_err() {
             result = if is_valid { Ok(sender) } else { Err(WebhookRefusal::WrongSignature) };
         }

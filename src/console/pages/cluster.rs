@@ -1,4 +1,5 @@
-//! The start page: the state of the cluster, the next steps, the details of a failure, and then the map.
+//! The start page: the state of the cluster, suggestions for the operator, the details of a failure, and a table of
+//! what runs where.
 
 use super::actions::ConsoleAction;
 use super::failure_details::FailureDetails;
@@ -25,7 +26,7 @@ use maud::{Markup, html};
 /// page shows.
 pub const MAX_EVENTS_READ: usize = 300;
 
-/// Whether the service map gets a column with each service's outage after the loss of a node. Only a small cluster
+/// Whether the placement table gets a column with each service's outage after the loss of a node. Only a small cluster
 /// without an incident gets it.
 pub fn shows_losses(CachedStatus { status, overview, .. }: &CachedStatus) -> bool {
     let is_small = overview.map.rows.len() <= MAX_UNFOLDED_ROWS && overview.map.nodes.len() <= MAX_UNFOLDED_COLUMNS;
@@ -82,8 +83,8 @@ pub fn cluster_page(
     }
 }
 
-/// Chooses the last column of the service map. Depending on the cluster's state, it shows each service's outage after a
-/// node loss, the time until its actions finish, or since when it is down.
+/// Chooses the last column of the placement table. Depending on the cluster's state, it shows each service's outage
+/// after a node loss, the time until its actions finish, or since when it is down.
 fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Option<ExtraColumn<'a>> {
     let CachedStatus { status, overview, .. } = ctx.cached_status;
     if status.health == Health::NoQuorum {
@@ -99,7 +100,7 @@ fn extra_column<'a>(ctx: PageContext<'a>, losses: Option<&'a LossesView>) -> Opt
     }
 }
 
-/// Whether the worst problem is a failed operation.
+/// Whether the cluster's worst problem is a failed action of a resource agent, such as a failed start.
 fn has_failed(overview: &OverviewView) -> bool {
     overview.problems.first().is_some_and(|problem| problem.failed_on.is_some())
 }
@@ -177,8 +178,8 @@ fn headline(ctx: PageContext<'_>) -> Markup {
         Health::Unconfigured => "held",
         Health::Degraded => "warn",
     };
-    // Leave out the next step if the page lists suggested steps or pending actions below the headline, which would
-    // repeat it.
+    // Leave the suggested command out of the headline if the page lists suggestions or pending actions below it. The
+    // same advice would otherwise appear twice.
     let has_details = !overview.steps.is_empty() || !overview.under_way.is_empty();
     let next_step =
         if has_details { None } else { overview.problems.first().and_then(|problem| problem.next.as_deref()) };

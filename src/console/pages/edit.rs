@@ -157,7 +157,8 @@ pub fn edit_page(draft: &EditDraft<'_>) -> Page {
                         "\n" (form_fields.get("text").map_or(excerpt.text, String::as_str))
                     }
                 }
-                // The first button is the one that Enter presses.
+                // Pressing Enter in a form triggers its first button. This button comes first, so that Enter shows the
+                // plan instead of applying the edit.
                 p.without-script { button.b formnovalidate { "Show the plan" } }
                 #difference {
                     @if *text != file.text { (section("What you change", html! {}, diff_table(&file.text, text))) }

@@ -1,7 +1,8 @@
-//! Renders the service map: a table with a column for each node and a row for each service.
+//! Renders the placement table (the map of what runs where), which has a column for each node and a row for each
+//! service.
 //!
-//! In a large map, adjacent rows or columns are collapsed into one, which is called a fold. Folds depend only on the
-//! order of the rows and columns, so that nothing moves when the cluster's state changes.
+//! In a large table, adjacent rows or columns are collapsed into one. Which of them belong together depends only on
+//! their order, so that the layout stays stable when the cluster's state changes.
 
 use super::actions::{ConsoleAction, can_run_on, move_link};
 use super::widgets::{PageContext, PageQuery, icon, link, overflow_note};
@@ -10,10 +11,11 @@ use hafen_api::types::{MapNode, MapRow, MapView, Mark, Operation};
 use maud::{Markup, html};
 use std::ops::Range;
 
-/// The maximum number of rows and of columns that are all shown. In a larger service map, adjacent ones are collapsed.
+/// The maximum number of rows and of columns that are all shown. In a larger placement table, adjacent ones are
+/// collapsed.
 pub const MAX_UNFOLDED_ROWS: usize = 60;
 pub const MAX_UNFOLDED_COLUMNS: usize = 12;
-/// The maximum number of collapsed row ranges and column ranges in a large service map.
+/// The maximum number of collapsed row ranges and column ranges in a large placement table.
 const MAX_COLLAPSED_ROW_RANGES: usize = 40;
 const MAX_COLLAPSED_COLUMNS: usize = 8;
 /// How many services with a problem stay visible although their rows are collapsed. Further ones are only counted.
@@ -24,12 +26,13 @@ const MAX_NARROW_COLUMNS: usize = 5;
 pub struct ServiceMap<'a> {
     pub view: &'a MapView,
     pub query: &'a PageQuery,
-    /// The context for rendering links to actions. None for a past or simulated map, which offers no actions.
+    /// The context for rendering links to actions. None for a table of a past or simulated state, which offers no
+    /// actions.
     pub ctx: Option<PageContext<'a>>,
     pub extra_column: Option<ExtraColumn<'a>>,
 }
 
-/// An optional last column of the service map, with a heading and a function that computes each cell.
+/// An optional last column of the placement table, with a heading and a function that computes each cell.
 pub struct ExtraColumn<'a> {
     heading: &'static str,
     cell: CellFn<'a>,
@@ -43,7 +46,7 @@ impl<'a> ExtraColumn<'a> {
     }
 }
 
-/// The nodes in one column of the service map: a single node, or several collapsed ones.
+/// The nodes in one column of the placement table: a single node, or several collapsed ones.
 type MapColumn<'a> = Vec<&'a MapNode>;
 
 pub fn icon_of(mark: Mark) -> &'static str {
@@ -297,8 +300,8 @@ fn runs_with_group(row: &MapRow, neighbour: Option<&MapRow>, column: &MapColumn<
         && is_present(most_urgent_mark(neighbour, column))
 }
 
-/// For a service that is failing over: the columns between its old and its new node. Each draws a line to the column on
-/// its right.
+/// For a service that is failing over: the columns between its old and its new node. Each of these columns draws a line
+/// to the column on its right, which connects the two nodes.
 fn failover_line_columns(row: &MapRow, marks: &[Option<Mark>]) -> Range<usize> {
     if row.marks.len() == 2
         && let Some(from) = marks.iter().position(|mark| *mark == Some(Mark::Gone))

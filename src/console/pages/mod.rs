@@ -1,4 +1,5 @@
-//! Renders views as HTML. Pure, except that times are shown in the time zone of the node.
+//! Renders views as HTML. The output depends only on the arguments, except that times are shown in the time zone of the
+//! node.
 //!
 //! `layout` surrounds every page. `map`, `timeline`, `failure_details` and `widgets` are parts of several pages.
 

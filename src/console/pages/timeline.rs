@@ -16,8 +16,8 @@ const MAX_EVENTS_SHOWN: usize = 8;
 /// The height of one node's row in the history chart, in pixels.
 const LANE_HEIGHT: usize = 34;
 
-/// A shape in one node's row of the history chart. Positions are percentages of the width. Items are drawn in
-/// descending order, so failures are on top.
+/// A shape in one node's row of the history chart. Positions are percentages of the width. Shapes are drawn in the
+/// reverse of their sort order, so failures are drawn last and appear on top.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum LaneItem {
     Failure { at: String },
@@ -60,7 +60,7 @@ impl TimeAxis {
     }
 }
 
-/// The symbol for a failure.
+/// The diamond that marks a failure in a history chart.
 fn failure_symbol(x: &str, y: usize) -> Markup {
     html! { svg x=(x) y=(y) overflow="visible" { path.down d="M0-7 7 0 0 7-7 0z" {} } }
 }

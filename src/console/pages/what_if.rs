@@ -1,4 +1,4 @@
-//! The "What if" page: the simulated effect of losing each node, rack, link or fencing device, and the service map
+//! The "What if" page: the simulated effect of losing each node, rack, link or fencing device, and the placement table
 //! after one such loss.
 
 use super::layout::Page;
@@ -17,7 +17,7 @@ struct LossEntry<'a> {
     loss: Option<&'a LossAnswer>,
 }
 
-/// Shows the loss that the query names, or else the worst one.
+/// Shows the simulated failure of the component that the URL query names, or else the failure with the worst effect.
 pub fn what_if_page(ctx: PageContext<'_>, view: &LossesView) -> Page {
     let worst_loss = view.losses.iter().rev().max_by_key(|loss| (!loss.is_survived(), loss.longest()));
     let Some(loss) = view.losses.iter().find(|loss| ctx.query.lost.as_ref() == Some(&loss.part)).or(worst_loss) else {
@@ -98,7 +98,7 @@ fn loss_list(view: &LossesView, selected_loss: &LossAnswer) -> Markup {
     }
 }
 
-/// The result of a loss in a few words. None: it has not been simulated yet.
+/// The effect of losing a component, in a few words. `loss` is None if that failure has not been simulated yet.
 fn result_text(loss: Option<&LossAnswer>) -> Markup {
     match loss {
         None => html! { "not tried yet" },

@@ -23,9 +23,9 @@ pub struct PageQuery {
     pub time: Option<u64>,
     /// The part of the cluster whose loss is simulated.
     pub lost: Option<String>,
-    /// A service whose collapsed rows in the service map are expanded.
+    /// A service whose collapsed rows in the placement table are expanded.
     pub row: Option<String>,
-    /// A node whose collapsed column in the service map is expanded.
+    /// A node whose collapsed column in the placement table is expanded.
     pub node: Option<String>,
     /// Which console of a guest is shown: `screen` or `serial`.
     pub show: Option<String>,

@@ -1,8 +1,8 @@
 //! Turns a request of `hafen fence` into commands, or refuses it.
 //!
-//! Input → output: the state and a [`FenceRequest`] → the commands to propose, and a line of text for the operator.
-//! `plan` and `State::apply` decide whether a fencing attempt is made, and whether its result is evidence. This module
-//! only refuses requests that would have no effect or would do harm, such as losing the quorum. Pure.
+//! A [`FenceRequest`] becomes the commands to propose to the Raft log, and a line of text for the operator. `plan` and
+//! `State::apply` decide whether a fencing attempt is made, and whether its result is evidence. This module only
+//! refuses requests that would have no effect or would do harm, such as losing the quorum. This module does no I/O.
 
 use super::confirm_off::check_boot;
 use super::{resolve_node, target_spec};

@@ -1,10 +1,9 @@
 //! Predicts the result of an operation before it is committed: whether it can succeed, and which services it would
 //! stop.
 //!
-//! Input → output: the state, an operation and its commands → the [`PreflightResult`], or the reason for a refusal. The
-//! commands are applied to a copy of the state, and `plan::assign` computes the result. The leader uses the same
-//! function, so this module needs no placement rules. Without this prediction, an operator would wait for something
-//! that the planner knows will not happen.
+//! The operation's commands are applied to a copy of the state, and `plan::assign` computes the placement that would
+//! follow. The leader uses the same function, so this module needs no placement rules. Without this prediction, an
+//! operator would wait for something that the planner knows will not happen.
 //!
 //! These operations are refused unless `force` is set:
 //!
@@ -12,8 +11,8 @@
 //! once. A ban or a drain is refused if a resource would stay on the node (maintenance, a failed stop), or would run
 //! nowhere although the manifests allow other nodes. A stop is refused if the resource would keep running.
 //!
-//! Some stops only cause a warning: those of resources that may run only on the vacated node, of resources colocated
-//! with them, and of resources that depend on a stopped one. Pure.
+//! An operation only gets a warning if it stops a resource that may run only on the vacated node, a resource that is
+//! colocated with such a resource, or a resource that depends on a stopped one. This module does no I/O.
 
 use super::{state_after, stopped_by_manifest};
 use crate::error::{ApiError, ErrorCode};
@@ -122,7 +121,8 @@ impl PreflightChecker<'_> {
         Ok(())
     }
 
-    /// The instances that will be on the node after a move. Fails if a member would not arrive there.
+    /// The instances that will be on the node after a move. Fails if the resource, or a member of the group or clone,
+    /// would not arrive there.
     fn predict_move(&self, resource: &ResourceId, to: &NodeId) -> Result<PreflightResult, ApiError> {
         let plan = plan::assign(&self.spec, self.next_state);
         let mut instances = Vec::new();
@@ -249,7 +249,8 @@ impl PreflightChecker<'_> {
         Ok(PreflightResult { instances: Vec::new(), stop_warnings })
     }
 
-    /// The instances that are to run after a start, and the members that stay stopped.
+    /// Predicts which instances will run after `hafen start`. Adds a warning for each member of a group or clone that
+    /// its manifest keeps stopped.
     fn predict_start(&self, resource: &ResourceId) -> PreflightResult {
         let current_assignment = plan::assign(&self.spec, self.current_state);
         let next_assignment = plan::assign(&self.spec, self.next_state);
@@ -394,7 +395,7 @@ impl PreflightChecker<'_> {
     }
 }
 
-/// Refuses an evacuation if one of these resources would stay on the node.
+/// Refuses a drain or a ban if one of `resources` would stay on the node that it should leave.
 fn check_all_leave(
     assignment: &ProposedAssignment,
     resources: &BTreeSet<&ResourceId>,
@@ -457,7 +458,8 @@ fn obstacle_refusal(summary: String, obstacles: &[PlacementObstacle]) -> ApiErro
     error
 }
 
-/// The obstacles that concern the resource itself. If there are none, returns those that come from other resources.
+/// The obstacles to a placement that concern the resource itself. If there are none, returns the obstacles that come
+/// from other resources.
 fn root_obstacles(obstacles: &[PlacementObstacle]) -> impl Iterator<Item = &PlacementObstacle> {
     let has_own_obstacle = obstacles.iter().any(|obstacle| obstacle.cause == ObstacleCause::Itself);
     obstacles.iter().filter(move |obstacle| !has_own_obstacle || obstacle.cause == ObstacleCause::Itself)

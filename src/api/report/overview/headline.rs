@@ -59,7 +59,8 @@ fn warning_headline(problem: &Problem) -> String {
     format!("Take care: {title}")
 }
 
-/// A clause such as ", and web waits for it". Empty if nothing waits.
+/// A clause such as ", and web waits for it". It names the resources that the problem keeps from running, and is empty
+/// if there are none.
 fn waiting_clause(problem: &Problem) -> String {
     let resources = problem.waiting.iter().map(|instance| resource_of(instance));
     match names_with_verb(resources, "waits for it", "wait for it") {

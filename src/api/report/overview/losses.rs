@@ -113,8 +113,9 @@ fn simulate_loss(spec: &Spec, state: &State, part: String, faults: &[ScenarioFau
     loss
 }
 
-/// Whether the loss interrupts a resource temporarily: it runs afterwards, but on no node does it run throughout. For a
-/// promotable resource only the promoted instance counts. `before` and `after` are its status on each node.
+/// Whether a simulated failure interrupts a resource temporarily: the resource runs afterwards, but no node runs it
+/// without a break. For a promotable resource only the promoted instance counts. `before` and `after` are the
+/// resource's status on each node before and after the failure.
 fn is_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -> bool {
     let serving_mark = if before.values().any(|mark| *mark == Mark::Promoted) { Mark::Promoted } else { Mark::Runs };
     for (node, mark) in before {
@@ -126,7 +127,8 @@ fn is_interrupted(before: &Marks, after: &Marks, outages: &[&PredictedOutage]) -
     after.values().any(|mark| *mark == serving_mark)
 }
 
-/// The longest of the outages, plus the time that it takes to detect the loss. None if it is unknown.
+/// The longest of the outages, plus the time that the cluster needs to detect a failed node. None if no outage has a
+/// known duration.
 fn outage_duration(spec: &Spec, outages: &[&PredictedOutage]) -> Option<EstimateView> {
     let mut duration = estimate_view(outages.iter().filter_map(|outage| outage.lasts).max()?);
     duration.ms += spec.cluster.detection.suspect_after.as_millis() as u64;
@@ -144,7 +146,7 @@ fn with_vacated_nodes(before: Marks, mut after: Marks) -> Marks {
     after
 }
 
-/// The worst consequence of a loss, in a few words.
+/// The worst consequence of losing a node, rack, link or fencing device, in a few words.
 fn describe_loss(loss: &LossAnswer) -> String {
     if !loss.keeps_quorum {
         return "there is no quorum".to_owned();

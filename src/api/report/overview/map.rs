@@ -1,5 +1,5 @@
-//! Builds the service map: a table with a row for each resource in start order, and a column for each node. A cell
-//! holds a `Mark`, the status of the resource on that node. Pure.
+//! Builds the placement table (`MapView`), which has a row for each resource in start order, and a column for each
+//! node. A cell holds a `Mark`, the status of the resource on that node. This module does no I/O.
 
 use crate::report::problems::causes::is_lost;
 use crate::report::text::resource_of;
@@ -17,8 +17,8 @@ const DESCRIPTIVE_PARAMS: [&str; 3] = ["ip", "directory", "drbd_resource"];
 /// out.
 pub fn current_marks(state: &State) -> BTreeMap<String, Marks> {
     let mut marks = BTreeMap::new();
-    // Each loop overwrites the marks of the loop before it: a claim wins over a past failure, which wins over an
-    // assignment.
+    // Each loop overwrites the statuses that the loop before it has set. So a claim wins over a past failure, which
+    // wins over an assignment.
     for (instance, assignment) in &state.assignment {
         set_mark(&mut marks, &instance.resource, &assignment.to.node, Mark::Waits);
     }
@@ -78,7 +78,8 @@ pub fn map_view(state: &State, status: &StatusView) -> MapView {
     map
 }
 
-/// A few words about a resource that does not run or is not as desired.
+/// A short note for the row of a resource that is not in its desired state, such as "has failed". None if the resource
+/// runs as desired.
 fn row_note(instance: &ResourceView, marks: &Marks) -> Option<String> {
     let note = match (instance.verdict.verdict, &instance.verdict.held_up) {
         (Verdict::Keep, _) if marks.values().any(|mark| mark.serves()) => return None,
@@ -109,7 +110,7 @@ fn scarcest_capacity(spec: &Spec, state: &State, node: &NodeId) -> Option<Capaci
     capacities.into_iter().max_by_key(|capacity| i128::from(capacity.used) * 1_000 / i128::from(capacity.of))
 }
 
-/// One row of the service map for each resource, in start order and with empty cells. The members of a group stay
+/// One row of the placement table for each resource, in start order and with empty cells. The members of a group stay
 /// together.
 fn ordered_rows(spec: &Spec) -> Vec<MapRow> {
     let orderings = start_orderings(spec);
@@ -147,7 +148,8 @@ struct StartOrdering<'a> {
     then: &'a ResourceId,
 }
 
-/// The orderings within groups, followed by those of Order documents.
+/// All pairs of resources in which one starts before the other: first the consecutive members of groups, then the pairs
+/// from Order documents.
 fn start_orderings(spec: &Spec) -> Vec<StartOrdering<'_>> {
     let mut orderings = Vec::new();
     for group in spec.groups.values() {
@@ -177,7 +179,8 @@ fn top_level_in_start_order<'a>(spec: &'a Spec, orderings: &[StartOrdering<'_>])
     let mut in_document_order: Vec<_> = spec.resources.iter().collect();
     in_document_order.sort_by_key(|(_, resource)| resource.rank);
 
-    // Edges point to what starts earlier, so a post-order walk visits that first. The walk tolerates cycles.
+    // Each edge points to a resource that must start earlier, so a post-order walk yields the resources in start order.
+    // The walk tolerates cycles.
     let mut graph = DiGraph::<&ResourceId, ()>::new();
     let mut graph_indexes = BTreeMap::new();
     for (name, _) in in_document_order {

@@ -1,4 +1,5 @@
-//! The overview: a headline about what is wrong, the steps that help, and the map of what runs where. Pure.
+//! Builds the overview: a headline about what is wrong, suggestions for the operator, and a table of what runs where.
+//! This module does no I/O.
 
 mod headline;
 pub(crate) mod losses;

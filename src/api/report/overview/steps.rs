@@ -71,8 +71,8 @@ impl StepAdviser<'_> {
         let cleanup = Operation::Cleanup { resource: Some(resource.to_owned()), node: None };
         let retry_step = self.operation_step(cleanup, "If you have mended the cause on the node: ");
         let edit_step = self.edit_step(resource);
-        // Suggest a rollback first only if the latest commit changed this resource. That the rollback's plan starts the
-        // resource proves nothing, because a pending retry would start it too.
+        // Suggest a rollback only if this resource has changed since the last good commit. It is not enough that the
+        // rollback's plan starts the resource: if a retry of the start is pending, every plan does that.
         if self.changed_since_last_good(resource)
             && let Some(rollback) = self.step_that_starts(Operation::Rollback, resource)
         {
@@ -102,7 +102,7 @@ impl StepAdviser<'_> {
         !new.has_same_run_settings(old) || !current_spec.has_same_extras(last_good, &resource.into())
     }
 
-    /// The step to edit the manifest of a resource. None if no manifest has it.
+    /// Suggests editing the manifest of a resource. None if no manifest defines the resource.
     fn edit_step(&self, resource: &str) -> Option<StepView> {
         let origin = self.state.spec()?.origin(Kind::Resource, resource)?;
         Some(StepView {
@@ -114,13 +114,14 @@ impl StepAdviser<'_> {
         })
     }
 
-    /// The step for an operation, with `preface` before its predicted result. None if it would be refused.
+    /// Suggests an operation to the operator, with `preface` before its predicted result. None if the operation would
+    /// be refused.
     fn operation_step(&self, operation: Operation, preface: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
         Some(step_view(operation, preface, &plan))
     }
 
-    /// The step for an operation. None if it would be refused, or would not start the resource.
+    /// Suggests an operation to the operator. None if the operation would be refused, or would not start `resource`.
     fn step_that_starts(&self, operation: Operation, resource: &str) -> Option<StepView> {
         let plan = self.dry_run(&operation)?;
         if !plan.actions.iter().any(|action| resource_of(&action.object) == resource && action.impact != Impact::Stop) {

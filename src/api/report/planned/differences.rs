@@ -1,9 +1,11 @@
 //! Compares two trees of manifests, document by document and field by field.
 //!
-//! Input → output: two [`ManifestListing`]s → their differences, with secrets hidden. Pure.
+//! The comparison takes two [`ManifestListing`]s, and hides secrets in the differences that it returns. This module
+//! does no I/O.
 //!
 //! A redacted listing has `(hidden)` in the place of each secret. Such a field cannot be compared, so it is listed as
-//! not compared, and not as equal. Deliberately absent: the effects of a difference (`plan`).
+//! not compared, and not as equal. The `plan` crate, not this module, predicts what a difference would do to the
+//! cluster.
 
 use crate::types::{Change, ChangeKind, DiffView, FieldChange};
 use hafen_model::text::redact::REDACTED;

@@ -1,4 +1,4 @@
-//! How a spec would change the rendered files on each node. No secret is decrypted for this.
+//! Computes how new manifests would change the rendered configuration files on each node. It decrypts no secrets.
 
 use crate::types::{ChangeKind, FileChange};
 use hafen_files::{
@@ -61,7 +61,7 @@ impl<'a> FilePreview<'a> {
     }
 }
 
-/// How a spec would change the rendered files.
+/// How new manifests would change the rendered configuration files.
 #[derive(Debug, Default)]
 pub(super) struct FileChanges {
     pub changes: Vec<FileChange>,
@@ -132,7 +132,8 @@ impl FileSetComparison<'_> {
             if let Some(new) = &new {
                 lines.extend(diff_lines(old.as_ref(), new).iter().map(|line| redactor.redact_field("", line)));
             }
-            // Files that differ between nodes may still change in the same way.
+            // A file may have different contents on two nodes and still get the same diff. The nodes then share one
+            // entry.
             match changes.iter_mut().find(|other| other.path == path && other.change == change && other.lines == lines)
             {
                 Some(other) => {

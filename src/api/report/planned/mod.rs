@@ -1,8 +1,8 @@
 //! Builds the API view of a plan: the actions and outages that new manifests would cause.
 //!
-//! Input → output: a spec and a state → a [`PlanView`]. The caller adds the differences between the old and the new
-//! manifests, because only the caller has their text. Pure. The daemon uses this for the live cluster, and the command
-//! line for a spec and state from files.
+//! It builds a [`PlanView`] from the compiled manifests and a cluster state. The caller adds the differences between
+//! the old and the new manifests, because only the caller has their text. This module does no I/O. The daemon uses it
+//! for the live cluster, and the command line for manifests and a state that it reads from files.
 
 pub(crate) mod differences;
 pub mod file_changes;
@@ -16,7 +16,7 @@ use hafen_plan::{
 use hafen_state::{Command, Entry, Refusal, State};
 use std::collections::BTreeSet;
 
-/// The actions and the outages that a spec would cause.
+/// The actions and the outages that the manifests in `spec` would cause if they became the target.
 pub fn plan_view(spec: &Spec, state: &State) -> PlanView {
     let id = plan_id(spec, state);
     let mut state = state.clone();

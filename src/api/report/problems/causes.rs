@@ -1,7 +1,8 @@
 //! Traces blocked and waiting instances to their root causes. A root cause is a lost node, or an instance that does not
 //! itself wait for another one.
 //!
-//! Input → output: the nodes and rows of a status → one [`Problem`] for each root cause. Pure.
+//! The input is the nodes and resource rows of a status. The result has one [`Problem`] for each root cause. This
+//! module does no I/O.
 //!
 //! Invariant: an instance that only waits for a root cause is listed in the problem of that cause. It gets no problem
 //! of its own.
@@ -27,7 +28,7 @@ pub(super) fn root_causes(detector: &ProblemDetector<'_>) -> Vec<Problem> {
         finder.held_up_rows.entry(row.resource()).or_insert(row);
     }
 
-    // The rows are sorted by urgency, so the causes are ordered by their first row.
+    // The status rows are sorted by urgency. So a root cause comes first if it blocks the most urgent instance.
     let mut causes = Vec::new();
     let mut rows_by_cause: BTreeMap<RootCause, Vec<&ResourceView>> = BTreeMap::new();
     for row in rows {
@@ -60,8 +61,8 @@ pub fn is_lost(node: &NodeView) -> bool {
     }
 }
 
-/// Whether all links to a node are down. The local node has no links to itself, and none to a node that `hafen recover`
-/// excluded, which always counts as silent.
+/// Whether all links to a node are down. This is never true for the local node, which has no links to itself. It is
+/// always true for a node that `hafen recover` excluded.
 pub fn is_silent(node: &NodeView) -> bool {
     node.left_behind || (!node.links.is_empty() && node.links.iter().all(|link| !link.up))
 }

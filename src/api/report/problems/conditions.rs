@@ -1,6 +1,7 @@
 //! Detects the problems that follow from the state alone, and that degrade the cluster although all services run.
 //!
-//! The daemon adds the warnings that only it knows, and passes all of them to the status as messages.
+//! The daemon adds its own warnings, which do not follow from the state. It then passes both kinds to the status as
+//! messages.
 
 use super::text;
 use crate::types::ProblemKind;
@@ -44,8 +45,8 @@ fn replica_problems(spec: &Spec, state: &State, now_ms: u64) -> Vec<ProblemKind>
     problems
 }
 
-/// One problem for each running replica that could not take over from the primary. If no replica runs beside the
-/// primary, that is the problem.
+/// Returns one problem for each running replica that could not take over from the primary. If the clone should have
+/// several replicas but only the primary runs, returns one problem that says so.
 fn standby_problems(spec: &Spec, state: &State, resource: &ResourceId, primary: &NodeId) -> Vec<ProblemKind> {
     let standby_claims = state.claims_of(resource).filter(|(key, claim)| key.node != *primary && claim.is_running());
     let standby_nodes: Vec<&NodeId> = standby_claims.map(|(key, _)| &key.node).collect();

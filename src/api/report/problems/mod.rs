@@ -1,8 +1,8 @@
 //! Detects the reasons why a cluster is not healthy.
 //!
-//! Input → output: the state and the rows of a status → [`Problem`]s, the worst first. Pure.
+//! It examines the state and the rows of a status, and returns [`Problem`]s, the worst first. This module does no I/O.
 //!
-//! Deliberately absent: wording, which is in [`text`].
+//! The messages that describe the problems are in [`text`].
 
 pub(crate) mod causes;
 mod conditions;

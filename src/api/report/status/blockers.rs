@@ -1,8 +1,8 @@
 //! Classifies what blocks or delays a service, and finds what an operator can do about it.
 //!
-//! Input → output: a [`Reason`] of the planner → [`HeldUp`]; spec, state and verdicts → the [`Remedy`] of each service
-//! without a node. Pure. To find a remedy, the planner runs twice more: once with all failures cleared, and once with
-//! all drains ended.
+//! It converts a [`Reason`] of the planner to [`HeldUp`], and finds the [`Remedy`] for each service that has no node.
+//! This module does no I/O. To find a remedy, the planner runs twice more: once with all failures cleared, and once
+//! with all drains ended.
 
 use crate::types::HeldUp;
 use hafen_model::{InstanceId, NodeId, Reason, Spec};
@@ -87,7 +87,7 @@ pub fn remedies(
     remedies
 }
 
-/// Those of the unplaced instances that have failed, and that would get a node if all failures were cleaned up.
+/// The instances in `unplaced` that have failed, and that would get a node if `hafen cleanup` cleared all failures.
 fn placed_after_cleanup<'a>(spec: &Spec, state: &'a State, unplaced: &BTreeSet<&InstanceId>) -> Vec<&'a InstanceId> {
     let mut failed_instances = Vec::new();
     for (key, record) in &state.history {

@@ -6,7 +6,7 @@ use hafen_model::{AttemptId, DeviceId, NodeId};
 use hafen_state::{FenceAttempt, FenceOutcome, FencingLevelTrustKey, NodeState, State};
 use std::collections::BTreeSet;
 
-/// How many fencing attempts are shown. Older ones are in the events.
+/// How many fencing attempts are shown. `hafen events` lists older ones.
 const MAX_ATTEMPTS_SHOWN: usize = 10;
 
 /// The latest fencing attempts, the newest first.
@@ -30,7 +30,8 @@ fn attempt_view(id: AttemptId, attempt: &FenceAttempt) -> FencingView {
         executor: attempt.executor_node.to_string(),
         reason: attempt.reason.clone(),
         started_ms: attempt.started_ms,
-        // The end is recorded by the clock in the Raft log, which may lag. Never show an end that is before the start.
+        // The end time of a fencing attempt comes from the clock in the Raft log, which may lag. Never show an end that
+        // is before the start.
         ended_ms: attempt.outcome.as_ref().map(|_| attempt.ended_ms.max(attempt.started_ms)),
         outcome,
         error,
@@ -66,7 +67,7 @@ fn device_faults(state: &State, device: &DeviceId) -> Vec<DeviceFault> {
     faults
 }
 
-/// The fencing levels of a node, and why each is trusted to work.
+/// The fencing levels of a node, each with the test or the operator's statement that shows that it works.
 pub(super) fn level_views(state: &State, name: &NodeId, member: &NodeState) -> Vec<LevelView> {
     let Some(document) = &member.document else { return Vec::new() };
     let mut views = Vec::new();

@@ -1,7 +1,7 @@
 //! Turns the replicated state of the cluster into the status that people read.
 //!
-//! Input → output: the state, the leader, the links and the planner's verdicts → a [`StatusView`]. Pure: the time is an
-//! argument.
+//! It builds a [`StatusView`] from the state, the leader, the network links and the planner's verdict on each instance.
+//! It does no I/O, and gets the current time as an argument.
 //!
 //! Invariants: failures come first. Every reason why the cluster is not healthy is in `problems`, the worst first, and
 //! the summary names the first one. This module shows the planner's verdicts as they are, and makes none of its own.
@@ -26,7 +26,7 @@ use hafen_state::port::Leadership;
 use hafen_state::{ClaimKey, Membership, State, Target};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How many alarms are shown. Older ones are in the events.
+/// How many alarms are shown. `hafen events` lists older ones.
 const MAX_ALARMS_SHOWN: usize = 10;
 
 /// What the local node knows that is not in the Raft log. The log receives no entries while there is no quorum.

@@ -55,8 +55,8 @@ fn may_be_active(membership: MembershipView) -> bool {
     }
 }
 
-/// When the local node last received a heartbeat from `node`. None if it receives them now, or if `node` is known to be
-/// down. If it never received one, this is the time of the last change of membership.
+/// When the local node last received a heartbeat from `node`. None if heartbeats are arriving, or if `node` is known to
+/// be down. If no heartbeat ever arrived, this is the time of the last change of membership.
 fn last_known_ms(input: &StatusInput<'_>, node: &NodeView) -> Option<u64> {
     if input.has_rebooted(&node.name) {
         return node.since_ms;

@@ -39,7 +39,8 @@ fn urgency(row: &ResourceView) -> u8 {
     }
 }
 
-/// The instances that have neither a claim nor an assignment. A resource without any instance counts as one.
+/// The instances that have neither a claim nor an assignment. A resource that has no instance at all is listed as one
+/// such instance.
 fn unplaced_instances(input: &StatusInput<'_>) -> Vec<InstanceId> {
     let state = input.state;
     let placed_instances: BTreeSet<&InstanceId> =
@@ -94,8 +95,8 @@ fn placed_row(input: &StatusInput<'_>, key: &ClaimKey) -> ResourceView {
         fail_count: failure_record.map_or(0, |record| record.fail_count),
         last_failure: last_failure.cloned(),
     };
-    // Without a quorum the local node cannot record its starts and stops in the log. So for its own instances, prefer
-    // what it knows locally.
+    // Without a quorum the local node cannot record its starts and stops in the log. So for instances on the local
+    // node, show the locally known phase instead of the phase in the log.
     if claim.is_some()
         && key.node == *input.node
         && let Some(&uncommitted) = input.local_knowledge.uncommitted.get(key)
@@ -127,12 +128,14 @@ fn blocking_failure(claim: &Claim) -> Option<String> {
 fn last_known_ms(input: &StatusInput<'_>, nodes: &[NodeView], row: &ResourceView) -> Option<u64> {
     let node = nodes.iter().find(|node| row.is_active_on(&node.name));
     let mut times_ms = Vec::from_iter(node.and_then(|node| node.last_known_ms));
-    // Without a leader, even a node that is heard may have stopped its services without an entry in the log.
+    // Without a leader nothing is committed. So even a node that still sends heartbeats may have stopped its services
+    // without an entry in the log.
     if !input.has_leader() && !row.is_active_on(input.node.as_str()) {
         times_ms.extend(input.local_knowledge.log_silent_since_ms);
     }
     let earliest_ms = times_ms.into_iter().min()?;
-    // The phase was known at least when the log recorded it, which may be later than the last heartbeat.
+    // The instance was certainly in this phase when the log recorded the phase, which may be later than the node's last
+    // heartbeat.
     Some(earliest_ms.max(row.since_ms.unwrap_or(0)))
 }
 
@@ -144,8 +147,9 @@ fn committed_phase(claim: &Claim) -> InstancePhase {
     }
 }
 
-/// The verdict for an instance according to the log. A reboot of its node or a blocking failure takes precedence over
-/// the planner's verdict. If the planner has none, it is derived from the phase of the claim.
+/// The verdict for an instance (as desired, in progress, waiting or blocked) according to the log. A reboot of its node
+/// or a blocking failure takes precedence over the planner's verdict. If the planner has none, it is derived from the
+/// phase of the claim.
 fn committed_verdict(input: &StatusInput<'_>, key: &ClaimKey, claim: Option<&Claim>) -> VerdictView {
     if input.has_rebooted(key.node.as_str()) {
         return VerdictView::new(Verdict::Act, format!("{} has booted anew", key.node));

@@ -1,7 +1,7 @@
 //! Finds the causes of an event: the chain of earlier events that led to it, and the manifest behind each of them.
 //!
-//! Input → output: the events that this node has seen, the position of one event, and the present manifests → that
-//! event, its cause, the cause of that, and so on, each with the document that explains it. Pure.
+//! It searches the events that this node has seen. The result is the chosen event, its cause, the cause of that cause,
+//! and so on. Each comes with the current manifest that explains it. This module does no I/O.
 //!
 //! Invariants: each cause is older than the event that it explains, so a chain always ends. A chain has at most
 //! [`MAX_LINKS`] events. The log records every decision, but not always its cause. In that case the latest event that
