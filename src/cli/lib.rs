@@ -1,10 +1,11 @@
 //! The command line, with one file per command.
 //!
-//! Input → output: arguments → results on stdout, messages on stderr, and one documented exit code ([`error::Exit`]). A
-//! command is an `Args` type, whose doc comment is its help, and a function. This module only puts them together.
+//! Results go to stdout and messages to stderr, and each run ends with a documented exit code ([`error::Exit`]). Each
+//! command consists of an `Args` type, whose doc comment is the command's help, and a function that runs it. This
+//! module only parses the arguments and calls that function.
 //!
-//! Invariants: wrong usage exits 64, never 1 or 2; a panic exits 70; a closed output pipe is no error. Deliberately
-//! absent: decisions about the cluster. The crates that this one calls make them, mainly `api`.
+//! Invariants: wrong usage exits 64, never 1 or 2; a panic exits 70; a closed output pipe is no error. This crate makes
+//! no decisions about the cluster. The crates that it calls make them, mainly `api`.
 
 mod author;
 mod cluster;

@@ -1,6 +1,6 @@
 //! Identifies files that people mistake for a CIB: the output of Pacemaker's tools, and other configuration.
 //!
-//! Input: a text that does not begin like XML. Output: a description of its format, for an error message.
+//! If the input does not begin like XML, the error message uses this module to say what the input seems to be.
 
 /// The description of each known format, and line prefixes that identify it. The first matching format wins. The order
 /// matters, because `corosync.conf` also has lines that begin with `node`.

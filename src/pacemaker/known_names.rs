@@ -1,12 +1,13 @@
 //! The names that a CIB may contain: which elements, attributes and settings the import reads, and which it may ignore
 //! without a report.
 //!
-//! Input: a name and where it occurs. Output: how it is supported. The names are those of Pacemaker Explained.
+//! For each name, the tables here say how the import treats it. The names are those of Pacemaker Explained.
 //!
 //! Invariant: everything marked as imported has an effect (a test removes each name and looks for a difference).
-//! Everything marked as harmless has its reason beside it. Everything else is reported as a loss (`unsupported`).
+//! Everything marked as harmless has its reason beside it. The module `unsupported` reports everything else as not
+//! imported.
 
-/// The expected format of a setting's value. A value in another format is reported as a loss.
+/// The expected format of a setting's value. A value in another format is reported as not imported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum CibValueType {
     Score,
@@ -82,7 +83,7 @@ pub(super) fn cluster_option_support(name: &str) -> Option<NameSupport> {
         (&["stop-orphan-actions", "stop-removed-actions", "remove-after-stop"], Harmless),
         // hafen always probes every resource.
         (&["enable-startup-probes"], Harmless),
-        // This option only switches ACLs on. The ACLs themselves are reported as losses.
+        // This option only switches ACLs on. The ACLs themselves are reported as not imported.
         (&["enable-acl"], Harmless),
         // Pacemaker itself has ignored these settings since version 2.0.
         (&["default-resource-stickiness", "default-resource-failure-stickiness", "is-managed-default"], Harmless),

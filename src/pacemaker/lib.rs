@@ -1,12 +1,13 @@
 //! Imports a Pacemaker cluster: converts its CIB to a spec and a state of hafen.
 //!
-//! The import finds out what is configured, what state the cluster is in, and what has no counterpart in hafen. Input:
-//! the XML and the current time. Output: a [`CibImport`]: [`Spec`], [`State`] and a list of [`ImportLoss`]es.
+//! The import finds out what is configured, what state the cluster is in, and what has no counterpart in hafen. It
+//! takes the XML and the current time, and returns a [`CibImport`] with a [`Spec`], a [`State`] and one [`ImportLoss`]
+//! for each thing that was left out.
 //!
 //! Invariants: no input causes a panic, and the result is deterministic. Everything in the CIB that the import ignores
-//! is reported as a loss, unless `known_names` lists it as harmless.
+//! is reported, unless `known_names` lists it as harmless.
 //!
-//! Deliberately absent: planning. An imported state only repeats what the CIB says. It is never used as evidence that a
+//! This crate does not plan. An imported state only repeats what the CIB says. It is never used as evidence that a
 //! service is down.
 //!
 //! The modules, in reading order:
@@ -239,7 +240,8 @@ fn convert_cib<'a>(
     config::containers::apply_containers(&mut spec, &services);
     let reader = StatusReader::new(&spec, &context, &mut nodes);
     let mut state = reader.read();
-    // Pacemaker does not probe the connection of a bundle, or the resource inside it, on the hosts.
+    // On the cluster nodes, Pacemaker probes neither a bundle's remote connection nor the resource inside its
+    // containers.
     for layout in bundles {
         for part in [BundlePart::Connection, BundlePart::Inner] {
             let Some(id) = layout.part_id(part) else { continue };
@@ -399,7 +401,7 @@ fn tag_members<'a>(configuration: XmlElement<'a>, services: &CibServices<'a>) ->
     members_by_name
 }
 
-/// The results of reading the constraints that are not stored in the spec.
+/// What reading the constraints yields in addition to the Orders, Colocations and Locations in the spec.
 struct ConstraintDetails<'a> {
     /// Pairs of a resource and a node on which it is not probed.
     skipped_probes: Vec<(&'a str, &'a str)>,

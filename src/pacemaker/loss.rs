@@ -1,6 +1,6 @@
 //! Collects what an import leaves out.
 //!
-//! Input: what the other modules of the import report as left out. Output: a list of [`ImportLoss`]es, without
+//! The other modules of the import report each omission here. The result is a list of [`ImportLoss`] values without
 //! duplicates, in the order in which they appear in the XML.
 
 use super::xml::XmlElement;
@@ -30,8 +30,8 @@ impl fmt::Display for ImportLoss {
 
 #[derive(Default)]
 pub(super) struct LossCollector {
-    /// The losses reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to a
-    /// line number.
+    /// The omissions reported so far. Their `line` field holds a byte offset in the XML, until `finish` converts it to
+    /// a line number.
     losses: Vec<ImportLoss>,
 }
 
@@ -47,7 +47,7 @@ impl LossCollector {
     }
 
     /// Adds a note about the CIB as a whole, such as a missing section. The note is listed first, and does not count as
-    /// a loss that can change a plan.
+    /// an omission that can change a plan.
     pub fn add_document_note(&mut self, root: XmlElement<'_>, message: &str) {
         self.losses.push(ImportLoss {
             element: root.tag().to_owned(),
@@ -65,7 +65,7 @@ impl LossCollector {
         self.losses.push(ImportLoss { element: element_label, line: element.offset(), message, changes_plan });
     }
 
-    /// Sorts the losses, and replaces offsets by line numbers in one pass over the text.
+    /// Sorts the omissions, and replaces their byte offsets by line numbers in one pass over the text.
     pub fn finish(mut self, text: &str) -> Vec<ImportLoss> {
         self.losses.sort_by(|a, b| a.line.cmp(&b.line).then_with(|| a.cmp(b)));
         self.losses.dedup();

@@ -1,7 +1,7 @@
 //! Reads single values of Pacemaker: booleans, durations, scores, times.
 //!
-//! Input: the text of an attribute. Output: a value, or None. See Pacemaker Explained, "Cluster Options", and ISO 8601
-//! for the times that it allows.
+//! Each parser takes the text of an attribute, and returns `None` if the text is invalid. See Pacemaker Explained,
+//! "Cluster Options", and ISO 8601 for the times that it allows.
 
 use hafen_model::Score;
 

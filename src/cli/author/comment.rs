@@ -1,7 +1,7 @@
 //! `hafen comment`: writes the plan as one comment on a merge request, and updates it with every run of CI.
 //!
-//! Input → output: Markdown (the output of `hafen plan -o md`) and the merge request, given by options or by the
-//! variables of the CI job → the comment on GitHub, GitLab or Gitea. Exit codes: 0 the comment is up to date; 1 the
+//! The comment text is Markdown, usually the output of `hafen plan -o md`. Options or the variables of the CI job name
+//! the merge request, which is on a forge (GitHub, GitLab or Gitea). Exit codes: 0 the comment is up to date; 1 the
 //! forge refused it; 2 the outcome is unknown; 64 wrong usage.
 //!
 //! Invariants: the token comes from a file or the environment, never from an argument, because other processes can read
@@ -22,7 +22,8 @@ use std::time::Duration;
 /// less than this, so a long comment is cut anyway.
 const MAX_TEXT_BYTES: u64 = 4 * 1024 * 1024;
 const MAX_TOKEN_BYTES: u64 = 4096;
-/// How often to try to post the comment while the forge is busy. The number is small, so that the CI job does not hang.
+/// The maximum number of tries to post the comment while the forge is busy. The number is small, so that the CI job
+/// does not hang.
 const MAX_ATTEMPTS: u32 = 3;
 const DEFAULT_RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -143,8 +144,8 @@ fn non_empty_variable(name: &str) -> Option<String> {
     std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
-/// Posts the comment, and retries after temporary errors. A retry never posts a duplicate: if an earlier attempt
-/// succeeded unnoticed, the retry finds that comment and updates it.
+/// Posts the comment, and retries after temporary errors. A retry never posts a duplicate: if an earlier request
+/// created the comment but its response was lost, the retry finds that comment and updates it.
 async fn post_comment(
     forge: &ForgeClient,
     merge_request_number: u64,

@@ -1,8 +1,8 @@
 //! `hafen fmt`: writes manifests in their canonical form and keeps their comments.
 //!
-//! Input → output: a path → rewritten files, or with `--check` only their names. Exit codes: 0 done; 1 with `--check`,
-//! if a file is not in canonical form; 2 if a file cannot be read or written, or has a syntax error and was left
-//! unchanged.
+//! The command rewrites the manifests below a path. With `--check` it only prints the names of the files that would
+//! change. Exit codes: 0 done; 1 with `--check`, if a file is not in canonical form; 2 if a file cannot be read or
+//! written, or has a syntax error and was left unchanged.
 //!
 //! Invariant: at any moment a file has either its old or its new content, never a part of it. The new content is
 //! written to a file beside it, which is then renamed.

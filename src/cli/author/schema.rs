@@ -1,7 +1,7 @@
 //! `hafen schema`: prints the JSON Schemas of manifests, for editors and other tools.
 //!
-//! Input → output: a kind of document → its schema on stdout; without a kind, one schema for all kinds; with `--out`,
-//! all schemas as files. Exit codes: 0 done; 2 a file cannot be written.
+//! The command prints the schema of one kind of document, or one schema for all kinds if no kind is given. With
+//! `--out`, it writes all schemas as files. Exit codes: 0 done; 2 a file cannot be written.
 
 use crate::error::{CliError, Exit};
 use hafen_manifest as manifest;

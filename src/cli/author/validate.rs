@@ -1,8 +1,8 @@
 //! `hafen validate`: checks manifests without a cluster and without a network.
 //!
-//! Input → output: a path → findings on stdout, a summary on stderr, and an exit code: 0 no failure; 1 findings; 2 the
-//! path cannot be read, or the findings cannot be written. If a tree contains several clusters, it is loaded once for
-//! each of them. If several clusters share an overlay base, a finding in that base is printed once.
+//! Findings go to stdout, and a summary goes to stderr. Exit codes: 0 the manifests pass; 1 a finding makes them fail;
+//! 2 the path cannot be read, or the findings cannot be written. If the directory contains several clusters, each
+//! cluster is checked separately. If several clusters share an overlay base, a finding in that base is printed once.
 
 use crate::error::{CliError, Exit};
 use crate::input::manifest_dir;

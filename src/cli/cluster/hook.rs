@@ -1,9 +1,9 @@
 //! `hafen hook`: the git hooks of the node's repository.
 //!
-//! Input → output: git's stdin and environment, and the daemon's decision → messages for the pusher on stderr (git
-//! shows them as `remote: …`), and the result for git. `pre-receive` only checks the push and shows findings and the
-//! plan. It also answers `hafen plan --remote`. `proc-receive` proposes the commit as the new target, and reports
-//! accepted, refused, or outcome unknown.
+//! A hook reads the push from git's stdin and environment, asks the daemon for a decision, and reports that decision to
+//! git. Messages for the pusher go to stderr, and git shows them as `remote: …`. `pre-receive` only checks the push and
+//! shows findings and the plan. It also answers `hafen plan --remote`. `proc-receive` proposes the commit as the new
+//! target, and reports accepted, refused, or outcome unknown.
 //!
 //! Invariant: an unknown outcome is never reported as success. It is reported as a refusal whose reason begins with
 //! `UNKNOWN`.
@@ -63,7 +63,8 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
             let repo = Repo::open_in_hook().map_err(push_refused_error)?;
             let check_result = check_revision(client, revision, None, &options, &repo).await?;
             let json = serde_json::to_string(&check_result).map_err(push_refused_error)?;
-            // git replaces control characters in the output of a hook, and JSON does not escape DEL.
+            // Escape the DEL character: JSON leaves it unescaped, and git would replace it, like any control character
+            // in the output of a hook.
             return answer_plan_request(&json.replace('\u{7f}', "\\u007f"));
         }
         None => {}
@@ -86,7 +87,7 @@ async fn pre_receive(client: &Client) -> Result<Exit, CliError> {
     }
 }
 
-/// Answers `hafen plan --remote`. The exit code makes git refuse the push, so that nothing changes.
+/// Answers `hafen plan --remote`. The non-zero exit code makes git refuse the push, so that nothing changes.
 fn answer_plan_request(text: &str) -> Result<Exit, CliError> {
     writeln!(std::io::stderr(), "{PLAN_ANSWER_PREFIX}{text}")?;
     Ok(Exit::No)

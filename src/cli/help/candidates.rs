@@ -1,8 +1,8 @@
 //! The names that a shell may complete: nodes, resources, groups, clones, fencing devices.
 //!
-//! Input → output: the status of the daemon on this machine, or else the manifests in the current directory → names.
-//! The clap `value_name` of an argument, such as `NODE`, selects the kind of names, so a new command needs no code
-//! here. If neither source answers in time, there are no names and no error.
+//! The names come from the daemon on this machine, or else from the manifests in the current directory. The clap
+//! `value_name` of an argument, such as `NODE`, selects the kind of names, so a new command needs no code here. If
+//! neither source answers in time, there are no names and no error.
 
 use crate::DEFAULT_DATA_DIR;
 use crate::cluster::init::parse_name;

@@ -56,7 +56,7 @@ fn read_bytes(path: &Path) -> io::Result<Vec<u8>> {
     }
 }
 
-/// Reads everything, unless it is larger than a CIB may be.
+/// Reads `reader` to its end. Fails if the input exceeds the size limit for a CIB.
 fn read_limited(reader: impl Read, expected_size: usize) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::with_capacity(expected_size);
     reader.take(MAX_XML_BYTES as u64 + 1).read_to_end(&mut bytes)?;
@@ -74,7 +74,8 @@ pub fn print_losses(import: &CibImport) {
     }
 }
 
-/// The spec of an import, with the line numbers that its objects have in the written manifests.
+/// The spec of an imported CIB. Each object gets the file and line that it would have in the manifests that
+/// `hafen import pacemaker` writes.
 pub fn spec_with_origins(import: &CibImport) -> Spec {
     let files = manifests::to_manifests(&import.permanent_spec(), &import.sets);
     Spec { origins: manifests::find_origins(&files), ..import.spec.clone() }

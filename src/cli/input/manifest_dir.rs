@@ -1,15 +1,15 @@
 //! Reads a directory of manifests from disk.
 //!
-//! Input → output: a path → the manifests below it, sorted by name, and the files that look like manifests but are
-//! skipped. Paths are relative to the given path, with `/` between parts on every system. If the path is a file, only
-//! that file is read. The base directories of overlays are read too. If a base is outside the given path, the paths of
-//! its files begin with `../`.
+//! The result lists the manifests below a path, sorted by name, and the files that look like manifests but are skipped.
+//! Paths are relative to the given path, with `/` between parts on every system. If the path is a file, only that file
+//! is read. The base directories of overlays are read too. If a base is outside the given path, the paths of its files
+//! begin with `../`.
 //!
 //! A push and this module select the same files, apply the same limits (`model::git::files`), and refuse the same
 //! symbolic links. Files that git ignores are not reported as skipped, because a push does not contain them.
 //!
-//! Deliberately absent: following symbolic links below the path, because a push does not carry the files that they
-//! point to; reading names that begin with a dot. Errors are I/O errors, with the path added, and exceeded limits.
+//! Symbolic links below the path are not followed, because a push does not contain the files that they point to. Files
+//! and directories whose names begin with a dot are skipped. Reading fails on an I/O error or if a limit is exceeded.
 
 use crate::print::diagnostics;
 use hafen_files::MAX_TEMPLATE_BYTES;
@@ -111,8 +111,8 @@ pub fn read_relative_to_cwd(path: &Path) -> io::Result<Vec<SourceFile>> {
     Ok(files)
 }
 
-/// Makes `file` relative to the working directory. It is given relative to `path`, or to its parent if `path` is a
-/// file.
+/// Makes `file` relative to the working directory. The argument `file` is relative to `path`, or to the parent of
+/// `path` if `path` is not a directory.
 pub fn relative_to_cwd(path: &Path, file: &str) -> String {
     let root = containing_dir(path);
     normalize(&root.strip_prefix(".").unwrap_or(root).join(file)).to_string_lossy().into_owned()

@@ -1,9 +1,9 @@
 //! Plans without a daemon, for manifests and a State document, or for a CIB.
 //!
-//! Input → output: a spec and a state → a plan, either in the form that the daemon gives ([`plan_offline`]) or as JSON
-//! for comparison with other planners ([`print_transition`]). Exit codes: 0 planned; 2 an input cannot be read.
+//! The plan has either the form that the daemon returns ([`plan_offline`]), or is JSON for comparison with other
+//! planners ([`print_transition`]). Exit codes: 0 planned; 2 an input cannot be read.
 //!
-//! Deliberately absent: the safety checks that can refuse a push, because nothing is pushed here.
+//! The safety checks that can refuse a push are not run, because nothing is pushed here.
 
 use super::{cib, manifest_dir, transition_view};
 use crate::error::{CliError, Exit};
@@ -103,7 +103,8 @@ pub fn load_valid_spec(files: &[SourceFile], manifests_path: &Path, consequence:
 /// Loads manifests, and prints their errors or the number of their warnings on stderr. An error that blocks only
 /// deployment, not planning, counts as a warning.
 ///
-/// `manifests` is the path to name in messages. `consequence` completes the error "the manifests are not valid, so …".
+/// `manifests_path` is the path to name in messages. `consequence` completes the error "the manifests are not valid, so
+/// …".
 pub fn load_for_planning(
     files: &[SourceFile],
     manifests_path: &Path,

@@ -1,10 +1,9 @@
 //! `hafen why`: explains where a resource runs, or what led to an event.
 //!
-//! Input → output: a resource and a cluster → every contribution to the resource's placement scores, on stdout. The
-//! cluster is the running one, or is read from a State document or a CIB. Given the index of an event instead, the
-//! command prints the causes of that event. If the daemon is asked, each manifest line is shown with the commit that
-//! last changed it. Exit codes: 0 as desired (or the event is known); 1 not as desired; 2 a file cannot be read; 105 no
-//! such resource or event.
+//! For a resource, the command prints every contribution to its placement scores. The cluster is the running one, or is
+//! read from a State document or a CIB. Given the index of an event instead, the command prints the causes of that
+//! event. If the daemon is asked, each manifest line is shown with the commit that last changed it. Exit codes: 0 as
+//! desired (or the event is known); 1 not as desired; 2 a file cannot be read; 105 no such resource or event.
 
 use super::events::format_event;
 use super::history::format_day;

@@ -59,8 +59,8 @@ pub async fn drain(args: &DrainArgs, context: &CliContext) -> Result<Exit, CliEr
 pub async fn undrain(args: &UndrainArgs, context: &CliContext) -> Result<Exit, CliError> {
     let node = &args.node;
     let options = args.one_shot.options();
-    // Find the guests before ending the drain. The search needs the start time of the drain, which then disappears from
-    // the status.
+    // Find the guests before ending the drain. The search needs the start time of the drain, and the status no longer
+    // shows that time once the drain has ended.
     let guests = if args.return_guests { guests_moved_by_drain(context, node).await? } else { BTreeSet::new() };
     run_operation(context, Operation::Undrain { node: node.clone() }, options).await?;
     for resource in guests {

@@ -45,7 +45,7 @@ impl<'a> EffectWaiter<'a> {
         Self { pending_move: PendingMove::of(operation), ..self }
     }
 
-    /// Returns when the condition holds. Fails if it cannot be reached without an operator, or after `timeout`.
+    /// Returns when the condition holds. Fails if the condition cannot be met without an operator, or after `timeout`.
     pub async fn wait(&self, timeout: Duration) -> Result<(), CliError> {
         let deadline = Instant::now() + timeout;
         let mut printer = ProgressPrinter::default();

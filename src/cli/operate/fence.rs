@@ -154,8 +154,8 @@ pub async fn run(args: &FenceCommandArgs, context: &CliContext) -> Result<Exit, 
     }
 }
 
-/// Sends a request such as cancel, arm, disarm or trust. These start no fencing attempt, so there is nothing to wait
-/// for.
+/// Sends the request of `hafen fence cancel`, `arm`, `disarm` or `trust`. These subcommands start no fencing attempt,
+/// so there is nothing to wait for.
 async fn send_request(
     node: &str,
     kind: FenceKind,

@@ -179,7 +179,7 @@ impl RestartOperation<'_> {
             .hint(format!("`hafen start {resource}` starts it"))
     }
 
-    /// The overrides of the service.
+    /// The overrides that apply to the service being restarted.
     fn overrides<'s>(&self, status: &'s StatusView) -> impl Iterator<Item = &'s OverrideView> + use<'s> {
         let scope = OverrideScope::Resource(self.args.resource.as_str().into());
         status.overrides.iter().filter(move |override_| override_.has_scope(&scope))

@@ -47,7 +47,7 @@ pub fn format_text(changes: &[Change], detail: Detail) -> String {
     term::format_table(&rows)
 }
 
-/// How many changed lines of a file are shown without `--verbose`.
+/// How many changed lines of a rendered file are shown without `--verbose`.
 const MAX_SHOWN_LINES: usize = 20;
 
 /// The changes of rendered files, each with its nodes and lines.

@@ -1,11 +1,11 @@
 //! Formats findings for people and for other tools.
 //!
-//! Input → output: findings and the files they are about → one string in the chosen format. The text format shows the
-//! source line and underlines the problem. Code hosts and editors read the other formats.
+//! All findings are rendered into one string in the chosen format. The text format shows the source line and underlines
+//! the problem. Code hosts and editors read the other formats.
 //!
 //! Invariants: no format loses a finding; the same findings give the same bytes.
 //!
-//! Deliberately absent: the decision whether findings are a failure (`validate`).
+//! This module does not decide whether the findings make a command fail; `validate` does.
 
 use super::term;
 use annotate_snippets::{AnnotationKind, Group, Level, Renderer, Snippet, normalize_untrusted_str};

@@ -156,7 +156,7 @@ fn parse_timestamp(text: &str, now: &jiff::Zoned) -> Result<jiff::Timestamp, Par
     if let Ok(local) = text.parse::<jiff::civil::DateTime>() {
         return Ok(local.to_zoned(now.time_zone().clone())?.timestamp());
     }
-    // Without the colon, `10` would be read as ten o'clock.
+    // Require a colon, because otherwise a bare `10` would be parsed as ten o'clock.
     if text.contains(':')
         && let Ok(time_of_day) = text.parse::<jiff::civil::Time>()
     {

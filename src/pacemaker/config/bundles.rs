@@ -1,12 +1,12 @@
 //! Reads Pacemaker bundles. A bundle runs replicas of a container. Each replica has up to four parts: an IP address,
 //! the container, a Pacemaker Remote connection, and the resource inside the container.
 //!
-//! Input: `bundle` elements. Output: a [`BundleLayout`] for each: its definition and the names of its parts. Bundles
-//! are read before everything else. See Pacemaker Explained, "Bundles".
+//! Each `bundle` element becomes a [`BundleLayout`], which holds the bundle's definition and the names of its parts.
+//! Bundles are read before everything else. See Pacemaker Explained, "Bundles".
 //!
 //! Invariants: the parts have the same names as in Pacemaker, so that their histories and fail counts are found.
 //!
-//! Deliberately absent: Pacemaker's bundle nodes, which represent the inside of each container. Here the resource in a
+//! Pacemaker represents the inside of each container as a bundle node. These nodes are not imported: the resource in a
 //! container counts as running on the container's host.
 
 use super::rules::is_true;

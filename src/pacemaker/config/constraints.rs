@@ -1,7 +1,7 @@
 //! Order and colocation constraints.
 //!
-//! Input: the `constraints` of a CIB. Output: [`Order`]s and [`Colocation`]s of the spec. Constraints with resource
-//! sets are split into pairs of resources. See Pacemaker Explained, "Constraints" and "Resource Sets".
+//! This module converts these constraints of a CIB to the [`Order`]s and [`Colocation`]s of the spec. Constraints with
+//! resource sets are split into pairs of resources. See Pacemaker Explained, "Constraints" and "Resource Sets".
 //!
 //! Invariants: every resulting constraint names only resources that exist. A constraint that names something unknown is
 //! ignored, as in Pacemaker. `location` and `tickets` read the other constraints.
@@ -242,8 +242,8 @@ impl<'a> ConstraintReader<'_, 'a> {
         self.sets.colocations.insert(element.id().to_owned(), sets);
     }
 
-    /// Adds the pairs of one constraint with resource sets to the running total. Reports a loss and returns `false` if
-    /// this constraint or the total exceeds its limit.
+    /// Adds the pairs of one constraint with resource sets to the running total. Reports the constraint as not imported
+    /// and returns `false` if this constraint or the total exceeds its limit.
     fn check_pair_limit(&mut self, element: XmlElement<'a>, new_pair_count: usize) -> bool {
         self.pair_count = self.pair_count.saturating_add(new_pair_count);
         let message = if new_pair_count > MAX_PAIRS {

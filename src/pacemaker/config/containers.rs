@@ -1,10 +1,10 @@
 //! Applies the meta-attribute `container`, which says that a resource runs inside another resource.
 //!
-//! Input: the resources of the CIB. Output: the field `inside` of each resource with this meta-attribute. If the
-//! container provides a remote node, the resource gets a Location on that node instead. See Pacemaker Explained,
-//! "container", and Pacemaker Remote.
+//! Each resource with this meta-attribute gets the container's name in its field `inside`. If the container provides a
+//! remote node, the resource gets a Location on that node instead. See Pacemaker Explained, "container", and Pacemaker
+//! Remote.
 //!
-//! Deliberately absent: planning. The planner makes a Pacemaker guest node start and stop with its container
+//! The planner, not this module, makes a Pacemaker guest node start and stop with its container
 //! (`plan::pacemaker::remote`).
 
 use super::constraints::insert_numbered;

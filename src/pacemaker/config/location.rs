@@ -1,12 +1,11 @@
 //! Location constraints.
 //!
-//! Input: an `rsc_location` and the nodes. Output: [`Location`]s. A Pacemaker rule normally becomes a hafen rule. There
-//! are two exceptions. A rule that only matches node names becomes a list of names. A rule that hafen's planner cannot
-//! evaluate is evaluated once during the import, and reported as a loss. See Pacemaker Explained, "Location" and
-//! "Rules".
+//! Each `rsc_location` becomes one or more [`Location`]s. A Pacemaker rule normally becomes a hafen rule. There are two
+//! exceptions. A rule that only matches node names becomes a list of names. A rule that hafen's planner cannot evaluate
+//! is evaluated once during the import, and the import reports this. See Pacemaker Explained, "Location" and "Rules".
 //!
-//! Deliberately absent: special handling of opt-in clusters (`symmetric-cluster=false`). A location with score 0 is
-//! imported with weight 0, and the planner interprets it.
+//! Opt-in clusters (`symmetric-cluster=false`) need no special handling here. A location with score 0 is imported with
+//! weight 0, and the planner interprets it.
 
 use super::constraints::{ConstraintReader, insert_numbered, parse_role};
 use super::options::{IdResolver, score_or_zero};
@@ -31,7 +30,8 @@ struct ConstraintLifetime {
 }
 
 impl ConstraintLifetime {
-    /// A rule that holds only while `rule` holds and the constraint is in force.
+    /// Combines `rule` with the lifetime. The returned rule holds only while `rule` holds and the constraint is in
+    /// force.
     fn restrict(&self, rule: Rule) -> Rule {
         match &self.rule {
             Some(lifetime) => Rule::All(vec![lifetime.clone(), rule]),

@@ -1,7 +1,8 @@
 //! Applies two Pacemaker features: `resource-discovery`, which skips probes on some nodes, and `shutdown-lock`, which
 //! makes a resource wait until its cleanly stopped node returns.
 //!
-//! Input: state and spec as read so far. Output: probes and locations.
+//! Both are applied after the spec and the state have been read. Skipped probes add probe results to the state, and
+//! shutdown locks add Locations to the spec.
 
 use super::options::CibOptions;
 use super::resources::CibServices;

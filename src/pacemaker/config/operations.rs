@@ -1,10 +1,10 @@
 //! The operations of a primitive: interval, timeout, and the consequence of a failure.
 //!
-//! Input: its `op` elements, those of its template, and `op_defaults`. Output: a list of [`CibOperation`]s, and their
-//! conversion to the operation settings of the spec. An attribute of the `op` takes precedence over its
-//! meta-attributes, and those over `op_defaults` (Pacemaker Explained, "Operation Properties").
+//! This module reads the `op` elements of a primitive and of its template into [`CibOperation`]s, and converts those to
+//! the operation settings of the spec. An attribute of the `op` takes precedence over its meta-attributes, and those
+//! over `op_defaults` (Pacemaker Explained, "Operation Properties").
 //!
-//! Deliberately absent: deciding whether an operation has failed (see `history`).
+//! Whether an operation has failed is decided in `status::history`, not here.
 
 use super::constraints::parse_role;
 use super::options::{IdResolver, NvPairs, to_owned_map};
@@ -157,7 +157,7 @@ pub(crate) fn parse_on_fail(
     })
 }
 
-/// The default consequence of a failure.
+/// The `on-fail` value that Pacemaker uses for an operation that sets none.
 pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
     match name {
         "stop" if fencing_enabled => OnFail::Fence,
@@ -166,7 +166,7 @@ pub(crate) fn default_on_fail(name: &str, fencing_enabled: bool) -> OnFail {
     }
 }
 
-/// The operations in the form of the spec. Start, stop and monitor are always included.
+/// Converts CIB operations to hafen's operation settings. Start, stop and monitor are always included.
 pub(crate) fn to_spec_operations(
     operations: &[CibOperation],
     fencing_enabled: bool,

@@ -1,12 +1,11 @@
 //! Resolves the options that a CIB sets in blocks of `nvpair` elements. If several blocks set an option, one value
 //! wins.
 //!
-//! Input: an element with blocks (`meta_attributes`, `instance_attributes`, `utilization`, `cluster_property_set`), and
-//! the facts for their rules. Output: one value per name. As in Pacemaker Explained, "Option Precedence": blocks whose
-//! rule does not hold are skipped, the block with the highest score comes first, and the first value of an option
-//! counts.
+//! A block is a `meta_attributes`, `instance_attributes`, `utilization` or `cluster_property_set` element. As in
+//! Pacemaker Explained, "Option Precedence": blocks whose rule does not hold are skipped, the block with the highest
+//! score comes first, and the first value of an option counts.
 //!
-//! Deliberately absent: the meaning of the options.
+//! This module only finds the values. Its callers interpret them.
 
 use super::rules::{CibRuleInput, block_applies};
 use crate::values::{parse_bool, parse_duration_ms, parse_score};

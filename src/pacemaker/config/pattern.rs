@@ -1,6 +1,6 @@
 //! Patterns of names (`rsc-pattern`): POSIX extended regular expressions.
 //!
-//! Input: a pattern and names. Output: the names that it matches. A leading `!` inverts the pattern.
+//! A leading `!` inverts the pattern.
 
 use regex::Regex;
 

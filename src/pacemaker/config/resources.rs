@@ -1,12 +1,13 @@
 //! The `resources` of a CIB: primitives, groups, clones and templates.
 //!
-//! Input: the `resources` section, `rsc_defaults` and `op_defaults`. Output: a [`CibServices`]. It has the resource
-//! definitions for the spec, and details that constraints and histories need, such as operations and group members.
+//! This module reads the `resources` section, with `rsc_defaults` and `op_defaults`, into a [`CibServices`]. It has the
+//! resource definitions for the spec, and details that constraints and histories need, such as operations and group
+//! members.
 //!
-//! Semantics as in Pacemaker Explained. A setting is looked up in this order: the primitive, its template, the group or
-//! clone around it, `rsc_defaults`, the clone around its group.
+//! The semantics follow Pacemaker Explained. A setting is looked up in this order: the primitive, its template, the
+//! group or clone around it, `rsc_defaults`, the clone around its group.
 //!
-//! Deliberately absent: constraints and status.
+//! Constraints and the status section are read by other modules.
 
 use super::bundles::BundleLayout;
 use super::operations::{
@@ -25,7 +26,7 @@ use hafen_model::{
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// The default of `migration-threshold`: the highest number of failures that can be counted.
+/// Pacemaker's `INFINITY` as a fail count. It is the highest possible count, and the default of `migration-threshold`.
 pub(crate) const INFINITE_FAILURES: u32 = 1_000_000;
 
 /// The meta-attribute that says where a resource in a container stores its promotion score: in the attributes of the
@@ -68,7 +69,7 @@ impl CibPrimitive<'_> {
     }
 }
 
-/// Everything that runs: resources, and the groups, clones and bundles around them.
+/// The content of the CIB's `resources` section: the primitives, and the groups, clones and bundles that contain them.
 #[derive(Default)]
 pub(crate) struct CibServices<'a> {
     pub primitives: BTreeMap<&'a str, CibPrimitive<'a>>,

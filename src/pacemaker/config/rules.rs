@@ -1,12 +1,12 @@
 //! Evaluates rules: whether a block of settings, or a location, applies.
 //!
-//! Input: a `rule` element and the facts that it may ask for ([`CibRuleInput`]). Output: true or false. See Pacemaker
-//! Explained, "Rules".
+//! A `rule` element is evaluated to true or false for a given node, time, resource and operation ([`CibRuleInput`]).
+//! See Pacemaker Explained, "Rules".
 //!
 //! Invariants: no input causes a panic or an error. A condition is false if the node or time that it tests is not
 //! given.
 //!
-//! Deliberately absent: scores. The caller knows what follows from a rule.
+//! The score of a rule is not read here. The caller decides what follows if a rule holds.
 
 use crate::values::{parse_bool, parse_duration_ms, parse_timestamp};
 use crate::xml::XmlElement;

@@ -1,9 +1,9 @@
 //! Tickets: permissions that a site must hold to run certain resources.
 //!
-//! Input: `rsc_ticket` constraints and the states of the tickets. Output: documents of the spec, and tickets of the
-//! state. See Pacemaker Explained, "Multi-Site Clusters and Tickets".
+//! Each `rsc_ticket` constraint becomes Ticket documents in the spec, and each `ticket_state` element becomes an entry
+//! in the state. See Pacemaker Explained, "Multi-Site Clusters and Tickets".
 //!
-//! Deliberately absent: the consequences of a ticket that is not held (see `plan`).
+//! The `plan` crate, not this module, decides what happens if the site does not hold a ticket.
 
 use super::constraints::{ConstraintReader, parse_role};
 use super::rules::is_true;

@@ -1,7 +1,7 @@
 //! Temporary location constraints: the moves and bans of `crm_resource`, and the constraints of DRBD's fence handler.
 //!
-//! Input: an `rsc_location` and the resources that it names. Output: a [`TransientConstraint`], which says what to
-//! leave out of the manifests, and which overrides have the same effect.
+//! Such an `rsc_location` becomes a [`TransientConstraint`], which says which Locations to leave out of the manifests,
+//! and which overrides have the same effect.
 
 use super::rules::{CibNodeFacts, to_model_rule};
 use crate::loss::LossCollector;
@@ -32,7 +32,8 @@ impl TransientConstraint {
     }
 }
 
-/// Reads a location constraint as a temporary one. Returns `None` if its id does not mark it as such.
+/// Reads a location constraint as a temporary one. Returns `None` if the constraint's id lacks the prefix that
+/// `crm_resource` or DRBD's fence handler uses.
 pub(crate) fn read_transient_constraint(
     element: XmlElement<'_>,
     resources: &[(&str, Option<Role>)],

@@ -1,13 +1,13 @@
 //! Writes a spec as manifests.
 //!
-//! Input: a [`Spec`], and its constraints that use resource sets. Output: files of YAML documents, as a person would
-//! write them. Names are preserved, default values are omitted, and services keep their order. A constraint with
-//! resource sets becomes one document.
+//! The result is a set of files with YAML documents, in the style in which a person would write them. Names are
+//! preserved, default values are omitted, and services keep their order. A constraint with resource sets becomes one
+//! document.
 //!
 //! Invariant: loading the files with `manifest::load_for(Purpose::Plan)` gives the same spec again, apart from the
 //! origins (file and line) and the agent metadata.
 //!
-//! Deliberately absent: writing files, and the state.
+//! This module only returns the texts. It does not write them to disk, and it does not convert the cluster's state.
 
 pub(crate) mod guests;
 pub(crate) mod yaml;

@@ -1,7 +1,7 @@
 //! Writes documents as YAML.
 //!
-//! Input: a JSON value that is a map. Output: text that reads as the same value: maps as blocks, lists of maps as
-//! blocks with dashes, other lists in brackets. A string is quoted only if YAML could read it as something else.
+//! Each document is a JSON object. Maps are written in block style, lists of maps with dashes, and other lists in
+//! brackets. A string is quoted only if YAML could read it as something else.
 
 use hafen_model::duration;
 use hafen_model::text::quoted;

@@ -1,7 +1,7 @@
 //! New names for objects whose names hafen does not allow, such as `büro`.
 //!
-//! Input: a CIB. Output: the same CIB with valid names in all definitions, references and operation histories, and a
-//! loss for each new name. The rest of the import sees only the new names.
+//! This module replaces each invalid name in all definitions, references and operation histories of a CIB, and reports
+//! each replacement. The rest of the import sees only the new names.
 //!
 //! Invariant: two objects never get the same name. A valid name stays as it is.
 

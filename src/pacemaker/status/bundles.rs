@@ -1,10 +1,10 @@
 //! Reads the status of resources that run inside the containers of bundles.
 //!
-//! Input: the operation histories and attributes of the bundle nodes, which represent the inside of the containers.
-//! Output: the same data, assigned to the hosts of the containers. Each history gets its replica number, and each
-//! promotion score attribute gets that number as a suffix.
+//! Pacemaker represents the inside of each container as a bundle node. This module assigns the operation histories and
+//! attributes of each bundle node to the container's host. Each history gets its replica number, and each promotion
+//! score attribute gets that number as a suffix.
 //!
-//! Deliberately absent: Pacemaker's guest nodes, which are imported as separate nodes.
+//! Pacemaker's guest nodes are not handled here, because they are imported as separate nodes.
 
 use super::nodes::ImportedNode;
 use super::sections::{lrm_resources, node_states};

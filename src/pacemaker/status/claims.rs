@@ -82,7 +82,7 @@ impl<'a> StatusReader<'_, 'a> {
         self.state.last_epoch = Epoch(numbered_count + self.state.last_epoch.0);
     }
 
-    /// A resource that is blocked on one node is blocked on all nodes where it runs.
+    /// If a failure blocks an instance on one node, copies that failure to the instance's claims on all other nodes.
     fn propagate_blocks(&mut self) {
         let mut blocked_instances: BTreeMap<InstanceId, ClaimFailure> = BTreeMap::new();
         for (key, claim) in &self.state.claims {

@@ -1,12 +1,12 @@
 //! Reads the operation history of one resource on one node: whether it runs there, in which role, and what failed.
 //!
-//! Input: an `lrm_resource` with its `lrm_rsc_op` entries, and the configured operations. Output: a [`HistorySummary`].
+//! The `lrm_rsc_op` entries of one `lrm_resource` are condensed into a [`HistorySummary`].
 //!
 //! Semantics as in Pacemaker Explained, "Action history", and Pacemaker Administration, "agents": the entries are read
 //! in the order of their calls. An unexpected result is a failure, and `on-fail` decides its consequence. A later
 //! successful operation clears some kinds of failure.
 //!
-//! Deliberately absent: other nodes. `migrations` combines what both sides of a migration report.
+//! Each history covers one node only. The module `migrations` combines what the two nodes of a live migration report.
 
 use super::codes::{OpStatus, ocf};
 use crate::config::fence_devices::FENCER_PARAM_PREFIX;
@@ -265,7 +265,8 @@ fn param_change_since(
         return None;
     }
 
-    // A parameter that only this operation gets cannot be reloaded.
+    // A reload is enough only if no parameter changed that forces a restart. Those are the parameters listed in
+    // `op-force-restart`, and the parameters set on this operation itself.
     let restart_names: Vec<&str> = entry.element.attr("op-force-restart").unwrap_or("").split_whitespace().collect();
     let forces_restart =
         |name: &str| op_params.is_some_and(|params| params.contains_key(name)) || restart_names.contains(&name);
@@ -443,7 +444,8 @@ impl<'a> HistorySummary<'a> {
             (ActionKind::Promote, _) | (_, ocf::RUNNING_PROMOTED | ocf::FAILED_PROMOTED) if context.is_promotable => {
                 Some(Role::Promoted)
             }
-            // A blocked resource is left alone, so it is still promoted.
+            // The demotion failed, and with `on-fail=block` Pacemaker does nothing more, so the resource is still
+            // promoted.
             (ActionKind::Demote, _) if on_fail == OnFail::Block => Some(Role::Promoted),
             (ActionKind::Demote, _) => Some(Role::Unpromoted),
             (_, _) => active_role,

@@ -1,10 +1,10 @@
 //! Live migrations, as both of their nodes report them.
 //!
-//! Input: the operation histories of the source and target nodes, and the claims derived from them. Output: updated
-//! claims. They show a migration in progress, a stop that is still due on the source, or an instance that may already
-//! run on the target. See Pacemaker Explained, "Migrating Resources".
+//! This module compares the operation histories of a migration's source and destination nodes, and updates the claims
+//! that were derived from them. The updated claims show a migration in progress, a stop that is still due on the
+//! source, or an instance that may already run on the destination. See Pacemaker Explained, "Migrating Resources".
 //!
-//! Deliberately absent: clones, because their replicas are never migrated.
+//! Clones are skipped, because their replicas are never migrated.
 
 use super::history::{MigrationRecord, MigrationStatus};
 use super::{ResourceHistory, StatusReader, incarnation};

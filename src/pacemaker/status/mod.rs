@@ -1,12 +1,12 @@
 //! Converts the status section to a state: nodes, claims, failure records and probes.
 //!
-//! Input: nodes with their condition, definitions, and the histories. Output: a [`State`], as if hafen had managed this
-//! cluster: a running resource becomes a claim, a resource that was seen stopped becomes a probe, fail counts and their
-//! consequences become a failure record (`OpRecord`).
+//! The result is a [`State`] as if hafen had managed this cluster. A running resource becomes a claim, and a resource
+//! that was seen stopped becomes a probe result. Fail counts and their consequences become failure records
+//! (`OpRecord`).
 //!
 //! Invariants: every claim has a definition; in a cloned group, all members on one node have the same replica number.
 //!
-//! Deliberately absent: reading single histories (see `history`), and the consequences for the plan.
+//! The module `history` interprets each single operation history. The planner decides what follows from the state.
 
 pub(crate) mod bundles;
 mod claims;

@@ -1,12 +1,13 @@
 //! Nodes: their attributes and their condition.
 //!
-//! Input: the `nodes` section, `node_state` entries and the options. Output: for each node, [`CibNodeFacts`] for rules
-//! and an [`ImportedNode`] for the spec and the state.
+//! This module reads the `nodes` section and the `node_state` entries. Each node gets a [`CibNodeFacts`], which rules
+//! can test, and an [`ImportedNode`], from which the spec and the state are built.
 //!
 //! Semantics as in Pacemaker Explained, "Node State" and "Special node attributes": which nodes are online, which are
 //! pending, and which must be fenced.
 //!
-//! Deliberately absent: the resources on a node. `status` looks at them, and they can make an offline node unclean.
+//! The resources on a node are not considered here. The parent module later marks an offline node as unclean if a
+//! resource may still run there.
 
 use super::sections::{lrm_resources, node_states};
 use crate::config::options::{CibOptions, IdResolver};
@@ -94,7 +95,7 @@ pub(crate) fn read_nodes<'a>(
                 }
             }
         }
-        // The planner derives the condition of a remote node from its connection.
+        // Mark a remote node as online here. The planner later derives its real status from its connection resource.
         let condition = if is_remote || status.is_none() {
             CibNodeCondition::Online
         } else {

@@ -1,6 +1,6 @@
 //! Finds a configured primitive by its name, to compare it with histories.
 //!
-//! Input: the primitives and their definitions. Output: a [`PrimitiveIndex`].
+//! A [`PrimitiveIndex`] holds the configured primitives, sorted by name.
 //!
 //! The histories of all nodes name the same thousands of primitives in the same order. So the index remembers which
 //! primitive was looked up after which, and tries that one first.

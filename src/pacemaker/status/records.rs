@@ -50,8 +50,8 @@ impl<'a> StatusReader<'_, 'a> {
             let node = NodeId::new(self.node_name(node_index));
             let record = self.record_mut(ClaimKey { node, ..key.clone() }, summary.last_result);
             record.moved = true;
-            // Date the failure now, so that it has not expired. Failures that had expired were already skipped when the
-            // history was read.
+            // Use the current time as the time of the failure, so that the planner does not treat the ban as expired.
+            // Failures that had expired were already skipped when the history was read.
             record.last_failure_ms = now_ms;
         }
         let Some(failure) = summary.failure else { return };

@@ -1,14 +1,14 @@
 //! Reports every element, attribute and setting of a CIB that the import does not use.
 //!
-//! Input: the CIB. Output: losses (see `ImportLoss`), each marked with whether it can change a plan. Names that
-//! `known_names` lists as harmless are not reported.
+//! Each report (an `ImportLoss`) says whether the omission can change a plan. Names that `known_names` lists as
+//! harmless are not reported.
 //!
-//! Three kinds of losses can change a plan: names that `known_names` marks as `Unsupported`, invalid values of known
+//! Three kinds of omissions can change a plan: names that `known_names` marks as `Unsupported`, invalid values of known
 //! settings, and settings under a rule about nodes or times. Pacemaker evaluates such a rule repeatedly, but the import
 //! evaluates it only once.
 //!
-//! Deliberately absent: references to unknown objects (`constraints` and `resources` report them), and the `lrm_rsc_op`
-//! entries of operation histories.
+//! References to unknown objects are not checked here; `constraints` and `resources` report them. The `lrm_rsc_op`
+//! entries of operation histories are not checked at all.
 
 use crate::known_names::{
     COMMON_ATTRS, CibValueType, NameSupport, cluster_option_support, element_schema, meta_attribute_support,

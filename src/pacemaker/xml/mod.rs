@@ -1,12 +1,13 @@
 //! Reads XML as a compact tree.
 //!
-//! Input: the text of a document. Output: a [`XmlTree`] that borrows from it; [`XmlElement`] walks it. Only elements and
-//! attributes count, because a CIB has no text. Comments and processing instructions are skipped.
+//! The parsed [`XmlTree`] borrows from the text of the document, and an [`XmlElement`] is a handle for navigating the
+//! tree. Only elements and attributes count, because a CIB has no text. Comments and processing instructions are
+//! skipped.
 //!
-//! Invariants: size, depth and number of elements are bounded. A document type is refused, so that no entity can
-//! expand. Errors name the line.
+//! Invariants: size, depth and number of elements are bounded. A `<!DOCTYPE>` declaration is refused, so that no entity
+//! can expand. Errors name the line.
 //!
-//! Deliberately absent: the meaning of the elements.
+//! This module knows nothing about the meaning of CIB elements.
 
 mod plain;
 
@@ -17,9 +18,10 @@ use quick_xml::name::QName;
 
 /// The limit for the size of a document: forty times the CIB of a cluster of 5,000 resources.
 pub const MAX_XML_BYTES: usize = 256 * 1024 * 1024;
-/// A CIB has about twelve nested levels; rules may be nested deeper.
+/// The maximum nesting depth of XML elements. A CIB has about twelve levels, but nested rules can add more.
 const MAX_DEPTH: usize = 64;
-/// Duplicate attributes are found by comparing pairs, which allocates nothing, if an element has at most this many.
+/// If an element has at most this many attributes, duplicates are found by comparing pairs of attributes, which needs
+/// no allocation.
 const MAX_PAIRWISE_ATTRS: usize = 32;
 
 /// Why a text cannot be read as XML, and where.
@@ -72,15 +74,16 @@ impl XmlErrorKind {
 
 struct ElementData<'a> {
     tag: &'a str,
-    /// The range of its attributes in `XmlTree::attrs`, as start and exclusive end.
+    /// The range of the element's attributes in `XmlTree::attrs`, as start and exclusive end.
     attr_range: (u32, u32),
     first_child: Option<u32>,
     next_sibling: Option<u32>,
-    /// The byte offset in the text where its start tag ends.
+    /// The byte offset in the document at which the element's start tag ends.
     tag_end: usize,
 }
 
-/// An attribute, as positions in the text. There are hundreds of thousands of them, so each is kept small.
+/// An attribute, as positions in the text. A large CIB has hundreds of thousands of attributes, so this struct is kept
+/// small.
 struct XmlAttribute {
     key_offset: u32,
     key_len: u16,
@@ -92,7 +95,8 @@ struct XmlAttribute {
     value_len: u32,
 }
 
-/// A one-byte hash of an attribute name. A search compares it first, and so seldom has to read the text.
+/// A one-byte hash of an attribute name. An attribute lookup compares the hashes first, so it seldom has to compare the
+/// names themselves.
 #[inline]
 fn hash_name(name: &[u8]) -> u8 {
     let first_and_last = name.first().zip(name.last());
@@ -135,7 +139,7 @@ impl<'a> XmlTree<'a> {
         Self { text, elements, attrs, unescaped: Vec::new() }
     }
 
-    /// Reads every form of XML, and finds every error.
+    /// Parses with `quick-xml`. Unlike the fast parser, it handles all XML syntax and reports errors.
     fn parse_with_quick_xml(text: &'a str) -> Result<Self, XmlError> {
         let mut tree = Self::empty(text);
         let mut reader = Reader::from_str(text);
@@ -180,7 +184,8 @@ impl<'a> XmlTree<'a> {
         tag_end: usize,
         is_open: bool,
     ) -> Result<(), XmlErrorKind> {
-        // The event does not live as long as the tree, so take the same slice from the text.
+        // The parser's event does not live as long as the tree. So borrow the start tag from the document text instead
+        // of from the event.
         let closing_len = if is_open { ">".len() } else { "/>".len() };
         let content_start = tag_end.checked_sub(start.len() + closing_len).ok_or(XmlErrorKind::NotXml)?;
         let content = self.text.get(content_start..tag_end - closing_len).ok_or(XmlErrorKind::NotXml)?;
@@ -354,7 +359,7 @@ impl<'a> XmlElement<'a> {
         &self.tree.attrs[first_attr as usize..end_attr as usize]
     }
 
-    /// Its `id`, or an empty string.
+    /// The element's `id` attribute, or an empty string.
     pub fn id(self) -> &'a str {
         self.attr("id").unwrap_or("")
     }
@@ -374,12 +379,12 @@ impl<'a> XmlElement<'a> {
         self.children_named(tag).next()
     }
 
-    /// The byte offset in the text where its start tag ends.
+    /// The byte offset in the document at which the element's start tag ends.
     pub fn offset(self) -> usize {
         self.data().tag_end.min(self.tree.text.len())
     }
 
-    /// Its index in the tree, which identifies it.
+    /// The element's index in the tree. It is unique within the document.
     pub fn index(self) -> u32 {
         self.index
     }

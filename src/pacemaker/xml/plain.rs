@@ -3,12 +3,13 @@
 //! This is only a shortcut for large CIBs. If it meets any other syntax or an error, it gives up, and `quick-xml` reads
 //! the document. With 1,000 resources it saves 23 % of the time that reading and planning take together.
 //!
-//! Most elements have the same tag and attribute names as the previous element at their depth, which is called their
-//! template. They point to the names of the template, so that later comparisons read only a few bytes of the text.
+//! Most elements have the same tag and attribute names as the previous element at the same depth, which this file calls
+//! the template. Such an element reuses the template's name positions instead of storing its own. Later name
+//! comparisons then read the same few bytes of the text, which stay in the CPU cache.
 
 use super::{MAX_DEPTH, OpenElements, XmlAttribute, XmlTree, hash_name};
 
-/// Which bytes a name may consist of here.
+/// For each byte value, whether this fast parser accepts it in a tag or attribute name.
 const IS_NAME_BYTE: [bool; 256] = {
     let (mut table, mut byte) = ([false; 256], 0);
     while byte < table.len() {
@@ -79,7 +80,8 @@ fn read_start_tag(
     Some(end)
 }
 
-/// Reads the attribute after the space at `position`, if it is named like `template` and its value has no references.
+/// Reads the attribute that follows the space at `position`. Returns `None` unless it has the same name as `template`
+/// and its value has no entity reference such as `&lt;`.
 #[inline]
 fn match_template_attr(template: &XmlAttribute, bytes: &[u8], position: usize) -> Option<XmlAttribute> {
     let prefix = &bytes[template.key_offset as usize - 1..][..usize::from(template.key_len) + " =\"".len()];
@@ -127,13 +129,14 @@ fn skip_name(bytes: &[u8], position: usize) -> Option<usize> {
     (length > 0).then_some(position + length)
 }
 
-/// The offset of the first `"` or `&`. They differ in one bit, so one test finds both, in eight bytes at a time.
+/// The offset of the first `"` or `&`. The two characters differ in one bit only, so one test finds both. The search
+/// tests eight bytes at a time.
 #[inline]
 fn find_quote_or_ampersand(bytes: &[u8]) -> Option<usize> {
     const ONE_PER_BYTE: u64 = u64::from_le_bytes([1; 8]);
     let (words, rest) = bytes.as_chunks::<8>();
     for (index, word) in words.iter().enumerate() {
-        // Each byte that is one of the two characters becomes zero.
+        // Each byte of the word that is `"` or `&` becomes zero.
         let zeroed =
             (u64::from_le_bytes(*word) | (ONE_PER_BYTE * u64::from(b'"' ^ b'&'))) ^ (ONE_PER_BYTE * u64::from(b'&'));
         // The lowest bit that is set here belongs to the first zero byte.

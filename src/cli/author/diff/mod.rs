@@ -1,10 +1,10 @@
 //! `hafen diff`: shows differences between manifests, document by document and field by field.
 //!
-//! Input → output: an old and a new version of the manifests (the two sides) → their differences on stdout, with
-//! secrets hidden. The local manifests are compared with the running cluster, a git revision or a State document. Two
-//! revisions can be compared too. Exit codes: 0 no difference; 1 a difference; 2 a side cannot be read.
+//! The command compares an old and a new version of the manifests, and prints their differences with secrets hidden.
+//! The local manifests are compared with the running cluster, a git revision or a State document. Two revisions can be
+//! compared too. Exit codes: 0 no difference; 1 a difference; 2 one of the two versions cannot be read.
 //!
-//! Deliberately absent: the actions that a difference would cause (`plan`).
+//! This command does not show the actions that a difference would cause; `hafen plan` does.
 
 use crate::CliContext;
 use crate::error::{CliError, Exit};

@@ -1,8 +1,8 @@
 //! `hafen import pacemaker`: converts the configuration of a Pacemaker cluster to manifests.
 //!
-//! Input → output: a CIB → manifests on stdout or as files, and the cluster's state as a State document. Stderr lists
-//! what was left out. Exit codes: 0 the import lost no setting that can change a plan; 1 it lost such a setting, or the
-//! manifests must be corrected by hand before they can be loaded; 2 the file cannot be read.
+//! The command reads a CIB and writes manifests to stdout or to files. It can also write the cluster's state as a State
+//! document. Stderr lists what was left out. Exit codes: 0 the import lost no setting that can change a plan; 1 it lost
+//! such a setting, or the manifests must be corrected by hand before they can be loaded; 2 the file cannot be read.
 
 use crate::error::{CliError, Exit};
 use crate::input::cib;

@@ -1,9 +1,9 @@
 //! `hafen plan`: shows what a push of these manifests would do, and which outages it would cause.
 //!
-//! Input → output: manifests and a cluster → changes, actions and outages, on stdout or in a file. The cluster is the
-//! running one (reached through the daemon or a git remote), or is described by a State document or a CIB. With
-//! `--out`, stdout gets the id of the plan. Exit codes: 0 planned; 1 `--fail-on` matched; 2 there is no plan; 107 the
-//! running cluster would refuse a push; 113 a resource would have no node.
+//! The command compares the manifests with a cluster, and writes the changes, actions and outages to stdout or to a
+//! file. The cluster is the running one (reached through the daemon or a git remote), or is described by a State
+//! document or a CIB. With `--out`, stdout gets the id of the plan. Exit codes: 0 planned; 1 `--fail-on` matched; 2
+//! there is no plan; 107 the running cluster would refuse a push; 113 a resource would have no node.
 
 use crate::CliContext;
 use crate::error::{CliError, CliErrorKind, Exit};

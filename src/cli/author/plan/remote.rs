@@ -1,9 +1,9 @@
 //! `hafen plan --remote`: the plan for the current commit, from a cluster that only git can reach.
 //!
-//! Input → output: the name or URL of a git remote → the cluster's [`CheckView`]. The commit is pushed to [`PLAN_REF`].
-//! A cluster prints the plan and refuses the push, so nothing changes there. An ordinary git server would accept the
-//! commit. To prevent that, a first push serves as a handshake: it only deletes [`PLAN_REF`], which never exists. The
-//! commit is sent only if a cluster answers the handshake.
+//! The command pushes the commit to the special ref [`PLAN_REF`] of a git remote. A hafen cluster answers with the plan
+//! (a [`CheckView`]) and refuses the push, so nothing changes there. An ordinary git server would accept the commit
+//! instead. To prevent that, a first push serves as a handshake: it only deletes [`PLAN_REF`], which never exists. The
+//! commit is sent only if a hafen cluster answers the handshake.
 
 use crate::compat;
 use crate::error::CliError;
@@ -77,7 +77,7 @@ fn git_push(dir: &Path, remote: &str, refspec: &str) -> Result<GitPushOutput, Cl
     let output = Command::new("git")
         .args(["push", "--no-follow-tags", "--recurse-submodules=no", "--", remote, refspec])
         .current_dir(dir)
-        // `handshake_error` looks for English messages of git.
+        // Make git print English, because `handshake_error` searches git's output for English phrases.
         .env("LC_ALL", "C")
         .stdin(Stdio::inherit())
         .output()

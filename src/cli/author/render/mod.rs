@@ -1,7 +1,7 @@
 //! `hafen render`: prints the documents of one cluster, with bases, patches and variables applied.
 //!
-//! Input → output: a path → documents as YAML or JSON on stdout, with `--show-origin` also the origin of every field.
-//! Exit codes: 0 printed; 2 the documents cannot be read or combined, with the findings on stderr.
+//! The documents are printed as YAML or JSON. With `--show-origin`, each field is shown with the file and line that set
+//! it. Exit codes: 0 printed; 2 the documents cannot be read or combined, with the findings on stderr.
 
 mod node;
 
@@ -98,7 +98,8 @@ fn has_name(document: &RenderedDocument, name: &str) -> bool {
 }
 
 fn format_text(documents: &[RenderedDocument], show_origins: bool) -> String {
-    /// The origin comments are aligned in one column. Lines longer than this are ignored when that column is chosen.
+    /// `--show-origin` appends a comment to each line, and aligns these comments in one column. Lines longer than this
+    /// are ignored when that column is chosen.
     const MAX_ALIGNED_WIDTH: usize = 60;
     let mut text = String::new();
     for (index, document) in documents.iter().enumerate() {

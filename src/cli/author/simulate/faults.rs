@@ -1,6 +1,6 @@
 //! Parses the faults given on the command line.
 //!
-//! Input → output: arguments → [`ScenarioFault`]s. Each node, resource or device must be defined in the manifests. An
+//! Each fault option becomes a [`ScenarioFault`]. Each node, resource or device must be defined in the manifests. An
 //! unknown name is refused with a suggestion of the most similar known one.
 
 use crate::error::{CliError, CliErrorKind};

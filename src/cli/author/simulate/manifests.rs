@@ -1,7 +1,7 @@
 //! Loads the manifests for a simulation, including their Scenario documents.
 //!
-//! Input → output: a path, or files → a spec. Problems in the manifests are printed on stderr. An error that blocks
-//! only deployment, not planning, counts as a warning.
+//! Problems in the manifests are printed on stderr. An error that blocks only deployment, not planning, counts as a
+//! warning.
 
 use crate::error::CliError;
 use crate::input::{manifest_dir, offline};

@@ -1,8 +1,8 @@
 //! `hafen simulate`: shows what would happen to a cluster if things failed, without touching a cluster.
 //!
-//! Input → output: manifests, a starting state (default: a healthy cluster), and the faults → what happens and how it
-//! ends, on stdout as text or JSON. Exit codes: 0 everything can still run; 1 a resource has no node left, or the
-//! quorum is lost; 2 an input cannot be read.
+//! The simulation applies the given faults to a starting state (default: a healthy cluster). The resulting events and
+//! the final placement are printed as text or JSON. Exit codes: 0 everything can still run; 1 a resource has no node
+//! left, or the quorum is lost; 2 an input cannot be read.
 //!
 //! `whatif` computes what happens; this module only calls it and prints the result. Not to be confused with `hafen
 //! sim`, which tests hafen itself.

@@ -1,7 +1,7 @@
 //! `--suite DIR`: plays every scenario below a directory, and compares each with what it expects.
 //!
-//! Input → output: manifests and scenarios, in one directory or in two → the scenarios that do not end as expected,
-//! as text, JSON or a JUnit report.
+//! The manifests and the scenarios may be in the same directory or in two different ones. The results are printed as
+//! text, JSON or a JUnit report.
 
 use super::{manifests, text, view};
 use crate::error::CliError;
@@ -47,7 +47,7 @@ fn is_at_or_below(file: &str, prefix: &str) -> bool {
     prefix.is_empty() || rest.is_empty() || rest.starts_with('/')
 }
 
-/// Plays all scenarios.
+/// Simulates each scenario, and compares its result with what the scenario expects.
 pub fn run_scenarios(spec: &Spec, state: &State, scenarios: &[Scenario]) -> SuiteView {
     let placement_before = RunningResources::from_state(state);
     let mut views = Vec::new();
@@ -89,7 +89,7 @@ pub fn format_text(suite_view: &SuiteView) -> String {
     text
 }
 
-/// A JUnit report with one test case per scenario. `view` is the result of running `scenarios`.
+/// A JUnit report with one test case per scenario. `suite_view` is the result of running `scenarios`.
 pub fn format_junit(scenarios: &[Scenario], suite_view: &SuiteView) -> String {
     let total = suite_view.scenarios.len();
     let mut text = format!(

@@ -1,7 +1,7 @@
 //! `--survive K`: simulates every simultaneous loss of up to K components (nodes, racks, links, fencing devices).
 //!
-//! Input → output: a cluster, and the kinds of components that can be lost → the losses that the cluster does not
-//! survive, as text or JSON. All processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
+//! The command prints the combinations of lost components that the cluster does not survive, as text or JSON. All
+//! processor cores plan in parallel. On a terminal, a progress bar is shown on stderr.
 
 use super::{text, view};
 use crate::error::CliError;
@@ -20,8 +20,8 @@ const MAX_THREADS: usize = 64;
 /// The shortest time between two updates of the progress bar.
 const REDRAW_INTERVAL: Duration = Duration::from_millis(100);
 const PROGRESS_BAR_WIDTH: usize = 30;
-/// Combinations of lost components that have the same effect are reported together. The text lists at most this many of
-/// them.
+/// Combinations of lost components that have the same effect are reported together. The text output lists at most this
+/// many combinations per effect.
 const MAX_LISTED_LOSSES: usize = 8;
 
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -172,8 +172,8 @@ fn is_on_suspect_node(row: &ResourceView, status: &StatusView) -> bool {
 /// unusual.
 fn resource_remarks(row: &ResourceView) -> String {
     let mut remarks = Vec::new();
-    // An instance that an operator stopped needs no action either. Show its reason anyway, because it says who stopped
-    // the instance and until when.
+    // An instance that an operator stopped counts as settled, but has no phase. Show its reason, because the reason
+    // says who stopped the instance and until when.
     let is_unremarkable = row.verdict.is_as_desired() || (row.is_settled() && row.phase.is_some());
     if !is_unremarkable && !row.verdict.reason.is_empty() {
         remarks.push(row.verdict.reason.clone());
@@ -197,8 +197,9 @@ fn fencing_row(attempt: &FencingView, now_ms: u64) -> Row {
     vec![attempt.node.clone(), format!("{outcome}{error}"), format!("{age} ago"), detail, attempt.reason.clone()]
 }
 
-/// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. The trusted fencing
-/// levels get one row for each author and reason, and show how long ago they became trusted.
+/// The rows of the table "fencing levels". One row lists all fencing levels that were never tested. A level that passed
+/// a test, or that an operator declared working, is labelled "trusted". Such levels get one row for each author and
+/// reason, with the age of each test or declaration.
 fn fencing_level_rows(status: &StatusView) -> Vec<Row> {
     let mut untested_levels = Vec::new();
     let mut trusted_levels_by_attribution: BTreeMap<String, Vec<String>> = BTreeMap::new();

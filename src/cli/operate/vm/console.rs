@@ -71,7 +71,7 @@ pub async fn run(args: &VmConsoleArgs, context: &CliContext) -> Result<Exit, Cli
         Ok::<(), CliError>(())
     };
     let closing_message = tokio::select! {
-        // The empty message only moves the cursor to a new line.
+        // The user closed the console. Printing an empty message just moves the cursor to a new line.
         result = forward_input(args, &client, &id) => result.map(|()| ""),
         result = forward_output => result.map(|()| DISCONNECTED_MESSAGE),
     };

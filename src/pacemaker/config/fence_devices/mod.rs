@@ -1,9 +1,9 @@
 //! Reads the `pcmk_…` parameters of a fence device. Pacemaker's fencer uses them itself and does not pass them to the
 //! agent. They say which nodes the device can fence, how, and when.
 //!
-//! Input: the parameters of a `stonith` primitive and the names of the nodes. Output: a [`FencingDevice`] and the nodes
-//! that it can fence. Parameters without a counterpart in hafen are reported as harmless losses: a plan says which
-//! nodes must be fenced, whatever the devices are. One case is significant: a device controls a single machine, and the
+//! The parameters of a `stonith` primitive become a [`FencingDevice`] and the set of nodes that it can fence.
+//! Parameters without a counterpart in hafen are reported as harmless omissions, because a plan only says which nodes
+//! must be fenced, not with which devices. One case is reported as serious: a device controls a single machine, and the
 //! CIB does not say which. Such a device could switch off a healthy node.
 
 use super::options::to_owned_map;
