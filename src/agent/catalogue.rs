@@ -1,9 +1,9 @@
 //! Which agents are installed on this machine, and the metadata of the agents that the caller names.
 //!
-//! Names (`ocf:PROVIDER:TYPE`, `fence_…`) → [`AgentCatalogue`]. An agent is installed if its file is in one of the
-//! agents' directories and is executable. Only the named agents are run for their metadata: a few at a time, each with
-//! a time-out. The metadata is cached until the agent's file changes. If an agent does not answer, it has no metadata,
-//! and nothing is checked against it.
+//! The caller passes agent names (`ocf:PROVIDER:TYPE`, `fence_…`) and gets an [`AgentCatalogue`]. An agent is installed
+//! if its file is in one of the agents' directories and is executable. Only the named agents are run for their
+//! metadata: a few at a time, each with a time-out. The metadata is cached until the agent's file changes. If an agent
+//! does not answer, it has no metadata, and hafen cannot check the parameters that manifests give to that agent.
 
 use super::metadata;
 use super::ocf;
@@ -19,8 +19,8 @@ use std::time::{Duration, SystemTime};
 
 /// How long an agent may take to print its metadata. Agents in Python need half a second on a busy machine.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
-/// How many agents print their metadata at the same time. This keeps a small machine busy without stalling its
-/// services.
+/// How many agents print their metadata at the same time. The limit keeps these processes from starving the services of
+/// a small machine.
 const MAX_CONCURRENT_QUERIES: usize = 8;
 
 /// Finds the agents that are installed on this machine, and caches their metadata. Cloned values share one cache.

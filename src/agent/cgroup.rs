@@ -1,6 +1,6 @@
 //! One cgroup per instance, so that hafen finds all processes of an instance, even after they fork.
 //!
-//! Answers: in which cgroup does an agent of this instance run, and which processes does the instance have?
+//! This module chooses the cgroup in which an instance's agent runs, and lists the processes of an instance.
 //!
 //! Layout: `MOUNT/hafen/KEY/INSTANCE/{run,op}`. MOUNT is the cgroup v2 mount that this process sees. KEY is eight hex
 //! digits of a hash of the data directory's path, so that several daemons on one kernel do not collide. Actions that
@@ -26,8 +26,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Once;
 
-/// How many levels below `run` are searched for processes. Some services, such as container managers, create cgroups of
-/// their own.
+/// How many levels of nested cgroups are searched for the processes of an instance. Some services, such as container
+/// managers, create cgroups of their own.
 const MAX_DEPTH: u32 = 4;
 
 /// The kernel's default timer slack, in ns.
@@ -116,7 +116,7 @@ impl Cgroups {
     }
 }
 
-/// Removes the empty directories when the daemon ends.
+/// Removes the empty cgroups of all instances when the daemon ends.
 impl Drop for Cgroups {
     fn drop(&mut self) {
         let Some(base_dir) = &self.base_dir else { return };
@@ -131,7 +131,7 @@ impl Drop for Cgroups {
 
 fn remove_empty_cgroups(dir: &Path) {
     for cgroup_dir in [dir.join("run"), dir.join("op"), dir.to_owned()] {
-        // The kernel refuses to remove a cgroup that still has processes, so it stays until they end.
+        // Ignore an error: the kernel refuses to remove a cgroup that still has processes, and such a cgroup must stay.
         let _ = fs::remove_dir(cgroup_dir);
     }
 }

@@ -61,7 +61,7 @@ pub async fn run(program: Program) -> ProgramResult {
     program_result
 }
 
-/// Runs a future on the daemon's runtime, and waits for it. For threads that may block.
+/// Runs a future on the daemon's tokio runtime, and waits for its result. Call it only from a thread that may block.
 pub fn block_on<T: Send + 'static>(future: impl Future<Output = T> + Send + 'static) -> T {
     let runtime = tokio::runtime::Handle::current();
     match runtime.block_on(runtime.spawn(future)) {

@@ -2,9 +2,9 @@
 //!
 //! [`ExitWatchers::watch_cgroup`] starts a task for an instance. The task sleeps on the pidfds of the instance's main
 //! processes and on its `cgroup.events`. Both are needed: if only the main process of nginx is killed, its workers live
-//! on, and the cgroup does not become empty. When one ends, the task sends a [`ProcessDeath`] and watches the remaining
-//! processes. An instance without processes, such as an address, is not watched. Instances that are systemd units are
-//! watched by `systemd`.
+//! on, and the cgroup does not become empty. When a main process ends or the cgroup becomes empty, the task sends a
+//! [`ProcessDeath`] and watches the remaining processes. An instance without processes, such as an IP address, is not
+//! watched. Instances that are systemd units are watched by `systemd`.
 //!
 //! Invariants: while nothing ends, the task does no work. Processes that end together cause one event. The first exit
 //! is reported at once, later ones at most every [`MIN_EVENT_INTERVAL`], and none is lost. If process 1 reaps slowly,
@@ -122,7 +122,8 @@ struct WatchedProcesses {
 impl WatchedProcesses {
     /// Opens a pidfd for each main process of a cgroup. Returns None if there is no process to watch.
     fn open(cgroup_dir: &Path) -> Option<Self> {
-        // Open the file before reading it: a later change then wakes the first wait.
+        // Open `cgroup.events` before listing the processes, so that the kernel notifies this descriptor of any exit
+        // that empties the cgroup from now on.
         let cgroup_events = File::open(cgroup_dir.join("cgroup.events")).ok();
         let has_processes = cgroup_events.as_ref().is_some_and(is_populated);
         // `su` may have moved the service to a login session. The cgroup is then empty although the service runs, so
@@ -207,7 +208,7 @@ async fn report_deaths(
             tokio::time::sleep_until(last_reported_at + MIN_EVENT_INTERVAL).await;
         }
         let is_reaped = wait_until_reaped(pid, FIRST_REAP_TIMEOUT).await;
-        // Open the remaining processes before the event is sent, so that no exit in between is missed.
+        // Open pidfds for the remaining processes before the event is sent, so that no exit in between is missed.
         watched_processes = WatchedProcesses::open(&cgroup_dir);
         let remaining_count = pids_in(&cgroup_dir).len();
         let what = match pid {

@@ -1,13 +1,14 @@
 //! Fence agents: switch a node off or on, or read its power state.
 //!
-//! [`FenceAgentRequest`] → [`FenceReport`]. The agents run unmodified (ClusterLabs, FenceAgentAPI). They get
-//! `key=value` lines on standard input. Secrets are read and decrypted just before the agent runs. `status` exits with
-//! 0 for on and with 2 for off.
+//! This module carries out a [`FenceAgentRequest`] and returns a [`FenceReport`]. The agents run unmodified
+//! (ClusterLabs, FenceAgentAPI). They get `key=value` lines on standard input. Secrets are read and decrypted just
+//! before the agent runs. `status` exits with 0 for on and with 2 for off.
 //!
 //! Invariants: `PoweredOff` means that `off` returned 0 in this run *and* that the device read off afterwards. A
 //! time-out is always `TimedOut`, whatever the device did. Nothing is kept between two requests. After `off` no memory
 //! of the machine may be left, neither in RAM nor saved to disk. So if the machine was off before, and may have been
-//! saved to disk, it is switched on first, which uses up the saved memory.
+//! saved to disk, it is switched on first: resuming consumes the saved memory image, so the machine cannot resume from
+//! that image later.
 //!
 //! Not here: fencing levels, fencing attempts, how far a device is trusted, and what a power reading proves. Requests
 //! for the agent `redfish` go to the module `redfish`; `watchdog` is not a fence agent. Agents that leave the power on
@@ -28,14 +29,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use zeroize::Zeroizing;
 
-/// Pause between a failed try and the next. Some controllers allow one session at a time and need this long to close
-/// it.
+/// Pause between a failed run of a fence agent and its retry. Some BMCs allow one session at a time and need this long
+/// to close the previous session.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
-/// Pause between two readings while a machine goes off. ACPI and BMCs take from a few milliseconds to seconds.
+/// Pause between two queries of the power state while a machine is switched off or on. ACPI and BMCs take from a few
+/// milliseconds to seconds.
 const POWER_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long a device may still read on after `off` succeeded, before `off` is sent again.
+/// How long a device may still report the power as on after `off` succeeded, before `off` is sent again.
 const POWER_CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How much output is kept, for all tries together.
+/// How many bytes of the fence agent's output are kept, for all its runs in one request together.
 const MAX_OUTPUT_BYTES: usize = process::CAPTURE_LIMIT;
 /// The most characters of the agent's output that an error message quotes. The message is stored in the Raft log.
 const MAX_ERROR_CHARS: usize = 200;
@@ -78,9 +80,10 @@ impl FenceAgentAction {
 /// The result of a request to a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum FenceReading {
-    /// The device reads on.
+    /// The fencing device reports that the node's power is on.
     PoweredOn,
-    /// The device reads off. After [`FenceAgentAction::Off`] this also means that `off` succeeded.
+    /// The fencing device reports that the node's power is off. After [`FenceAgentAction::Off`] this also means that
+    /// `off` succeeded.
     PoweredOff,
     /// The request succeeded, and no power state was read.
     Done,
@@ -217,7 +220,7 @@ struct FenceAgentSession<'a> {
     secrets: Vec<Zeroizing<String>>,
     deadline: Instant,
     output: String,
-    /// The output of the last run alone, without secrets.
+    /// The output of the fence agent's most recent run, with secrets redacted.
     last_output: String,
 }
 
@@ -296,7 +299,7 @@ impl<'a> FenceAgentSession<'a> {
 
     /// Switches on a machine that is off but may be hibernated, so that the following `off` destroys its memory.
     /// Otherwise the machine could later resume its services, after they were started elsewhere. Fails if the device
-    /// never reads on.
+    /// never reports the power as on.
     async fn power_on_if_hibernated(&mut self) -> Result<(), FenceReading> {
         if !self.request.device.may_keep_memory() || self.read_power().await != FenceReading::PoweredOff {
             return Ok(());

@@ -190,8 +190,8 @@ impl OperationJournal {
         };
         let fate = match lines.next().and_then(ProcessInfo::parse) {
             Some(process) => {
-                // List the descendants before the kill. The process is a subreaper, so only while it lives are orphaned
-                // descendants still found below it.
+                // List the descendants before the process is killed. As a subreaper it adopts orphaned descendants.
+                // Once it is dead, they get another parent and can no longer be traced to it.
                 let descendants = if process.is_alive() { descendants_of(&[process.pid]) } else { Vec::new() };
                 let fate = terminate_group(process).await;
                 if let JournalledOp::Action { instance, kind, .. } = &header.op
@@ -222,7 +222,8 @@ impl OpenJournalEntry {
         remove_entry_file(&self.path);
     }
 
-    /// Removes the entry when the operation has ended. If a killed process still lingers, waits for its end first.
+    /// Removes the entry when the operation has ended. If the operation's process was killed but has not exited yet,
+    /// the entry is removed only after that exit.
     pub fn finish_after_exit(self, stuck_child: Option<tokio::process::Child>) {
         match stuck_child {
             None => self.finish(),

@@ -26,7 +26,7 @@ const SIGTERM_GRACE: Duration = Duration::from_secs(2);
 /// How long killed processes may take to go away. A process that sleeps in the kernel takes longer.
 const SIGKILL_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How many processes a message names.
+/// The most processes that a log line or an error message lists.
 const MAX_NAMED_PROCESSES: usize = 5;
 
 /// The error for leftover processes that survived SIGKILL. Holds their ids and names.

@@ -1,9 +1,9 @@
 //! Agents: run one action, return one outcome.
 //!
-//! Answers: what is the result of this start, stop, monitor, promotion or power cut, and has a process of an instance
-//! ended? [`AgentRequest`](hafen_model::AgentRequest) → [`AgentOutcome`](hafen_model::AgentOutcome) by
-//! [`AgentRunner::run`]; [`FenceAgentRequest`] → [`FenceReport`] by [`AgentRunner::fence`]. When processes or units end
-//! by themselves, a [`ProcessDeath`] arrives on a channel.
+//! [`AgentRunner::run`] carries out an [`AgentRequest`](hafen_model::AgentRequest), such as a start, stop, monitor or
+//! promotion, and returns an [`AgentOutcome`](hafen_model::AgentOutcome). [`AgentRunner::fence`] carries out a
+//! [`FenceAgentRequest`] and returns a [`FenceReport`]. When processes or units end by themselves, a [`ProcessDeath`]
+//! arrives on a channel.
 //!
 //! Reading order: `process` (one child process: group, time-out, bounded output), `command` (helper programs),
 //! `journal` (records running operations on disk), `leftovers` (ends what interrupted operations leave behind),

@@ -1,6 +1,7 @@
 //! The environment and the argument of an OCF agent (OCF 1.1, "Resource Agent Actions" and "Parameter passing").
 //!
-//! A request and this node's directories → environment variables. Pure, except for [`inherited_variables`].
+//! The environment variables are computed from the request and this node's directories. Only [`inherited_variables`]
+//! reads the daemon's own environment.
 //!
 //! The variables are the same as Pacemaker's, because agents are written for Pacemaker: `OCF_RESKEY_*` for parameters,
 //! `OCF_RESKEY_CRM_meta_*` for meta attributes, interval 0 for a probe. The agent sees the instance as `db`, and as
@@ -137,7 +138,8 @@ pub fn base_environment(ocf_root: &Path, shim_dir: &Path) -> BTreeMap<String, St
         ("OCF_RA_VERSION_MAJOR".to_owned(), "1".to_owned()),
         ("OCF_RA_VERSION_MINOR".to_owned(), "1".to_owned()),
         ("PATH".to_owned(), format!("{}:{SEARCH_PATH}", shim_dir.display())),
-        // Agents call `${HA_SBIN_DIR}/crm_attribute`. This variable makes them find the shims.
+        // Agents call `${HA_SBIN_DIR}/crm_attribute`. This variable makes them find hafen's replacements for
+        // Pacemaker's tools.
         ("HA_SBIN_DIR".to_owned(), shim_dir.display().to_string()),
         // Debug lines are off. Without a log facility and a log file, ocf_log writes to standard error, which hafen
         // captures.

@@ -1,7 +1,8 @@
 //! One child process: how hafen starts it, limits it, reads its output and ends it.
 //!
-//! [`Program`] → [`ProgramResult`]. The child leads its own session and process group. Its standard input is the given
-//! text or `/dev/null`. Before it executes the program, it enters its cgroup and writes itself into its journal entry.
+//! This module runs a [`Program`] and returns a [`ProgramResult`]. The child leads its own session and process group.
+//! Its standard input is the given text or `/dev/null`. Before it executes the program, it enters its cgroup and writes
+//! itself into its journal entry.
 //!
 //! Invariants: the result arrives when the program itself ends or its time is up, even if a daemon that it started
 //! keeps the pipe open. The pipe is always drained, so that no writer blocks on a full pipe. At most [`CAPTURE_LIMIT`]
@@ -129,8 +130,8 @@ pub async fn run(program: Program) -> ProgramResult {
     let (status, stuck_child) = match wait_for_exit(&pidfd, &mut pipe, &mut output_tail, timeout).await {
         WaitOutcome::Exited => (child.wait().await, None),
         WaitOutcome::TimedOut => {
-            // List the descendants before the kill. The program is a subreaper, so only while it lives are orphaned
-            // descendants still found below it.
+            // List the descendants before the program is killed. As a subreaper it adopts orphaned descendants. Once it
+            // is dead, they get another parent and can no longer be traced to it.
             let descendants = child.id().map(|pid| descendants_of(&[pid as i32])).unwrap_or_default();
             let stuck_child = terminate_group(child, &pidfd).await;
             drain(pipe, &mut output_tail);
@@ -263,7 +264,8 @@ fn before_exec(
             libc::write(cgroup, c"0".as_ptr().cast(), 1);
         }
         if let Some(journal) = journal {
-            // Copy `/proc/self/stat`, which holds the process id and the start time. Its order of fields never changes.
+            // Copy `/proc/self/stat`, which holds the process id and the start time. The kernel keeps the order of
+            // these fields stable.
             let stat_fd = libc::open(c"/proc/self/stat".as_ptr(), libc::O_RDONLY | libc::O_CLOEXEC);
             let mut line = [0_u8; 1024];
             let length = libc::read(stat_fd, line.as_mut_ptr().cast(), line.len());
@@ -418,7 +420,8 @@ impl OutputTail {
             return;
         }
         self.buffer.extend_from_slice(bytes);
-        // Trim only at twice the limit, so that each byte is moved once on average.
+        // Dropping old bytes shifts the whole buffer, so do it rarely: only when the buffer has grown to twice the
+        // limit.
         if self.buffer.len() > self.limit * 2 {
             self.trim();
         }

@@ -1,14 +1,14 @@
 //! systemd units as resources, over D-Bus.
 //!
-//! A request and a unit's name → a status and a text, with the exit codes of OCF (0 running, 7 stopped, 1 failed, 5 not
-//! installed). Start and stop wait for the end of systemd's job. When a watched unit stops being active, a
-//! [`ProcessDeath`] is sent.
+//! An action on a unit returns a status and an output text. The status uses the exit codes of OCF (0 running, 7
+//! stopped, 1 failed, 5 not installed). Start and stop wait for the end of systemd's job. When a watched unit stops
+//! being active, a [`ProcessDeath`] is sent.
 //!
 //! Before hafen starts a unit, it writes a drop-in below `/run/systemd/system` (gone at the next boot). `Restart=no`
 //! prevents that systemd and hafen both restart the unit. `Before=hafen.service` makes a shutdown of the host stop
 //! hafen first, and hafen then stops the unit at its place in the order. systemd would start a unit that is enabled at
 //! boot without asking the cluster. So a node where the unit is enabled, and does not run, counts as a node where the
-//! unit is not installed. While it runs, the text of its monitor warns.
+//! unit is not installed. If such an enabled unit does run, the output of its monitor contains a warning.
 //!
 //! Not here: migration, which units do not have, and promotion. A unit is promoted by loading other configuration
 //! files, which `runner` handles.
@@ -317,7 +317,8 @@ impl Systemd {
             return Ok((ExecStatus::Exited(0), format!("unit {unit} is not on {THIS_NODE}")));
         }
         // During a shutdown of the host, systemd already has a stop job for this unit. That job waits for hafen, and
-        // hafen waits for this stop. Without dependencies this stop runs first.
+        // hafen waits for this stop. The job mode `ignore-dependencies` breaks this deadlock: the unit then stops
+        // without waiting for hafen.
         let mode = if is_shutting_down(&bus).await? { "ignore-dependencies" } else { "replace" };
         let result = self.run_job(&bus, "StopUnit", unit, mode).await?;
         // A failed unit stays `failed` after a stop. Its failure was already reported, so reset the state. Otherwise

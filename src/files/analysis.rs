@@ -20,7 +20,7 @@ pub struct FileSetAnalysis {
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// The paths of podman Quadlet files with an `[Install]` section, which systemd would start at boot.
     pub quadlets_started_at_boot: BTreeSet<String>,
-    /// For each part of the file set, the names of its templates and of the templates that they include.
+    /// For each entry of the file set's `parts`, the names of its templates and of the templates that they include.
     pub templates: Vec<BTreeSet<String>>,
 }
 

@@ -54,7 +54,8 @@ impl<'a> GroupIndex<'a> {
         Self { first_member_of }
     }
 
-    /// The resource that stands for the group of `name`. A resource outside of groups stands for itself.
+    /// The first resource of the group or clone that `name` is or belongs to. Returns `name` itself if it is in no
+    /// group or clone.
     fn representative(&self, name: &'a ResourceId) -> &'a ResourceId {
         self.first_member_of.get(name).copied().unwrap_or(name)
     }

@@ -145,8 +145,8 @@ impl<M: FileHost> Installer<'_, M> {
             }
         }
         for (path, managed_record) in &self.ledger.managed_paths {
-            // A file on a file system that the cluster mounts is left alone, because that file system may be on another
-            // node by now.
+            // Restore the original only at a path that the file set no longer uses. Also skip a path on a file system
+            // that the cluster mounts, because that file system may be mounted on another node by now.
             if managed_record.below_mount || files.contains_key(path) {
                 continue;
             }
@@ -304,7 +304,7 @@ impl<M: FileHost> Installer<'_, M> {
         }
         self.back_up_mounted_originals(paths)?;
         let used_dirs: BTreeSet<&str> = files.keys().flat_map(|path| parent_dirs(path)).collect();
-        // In reverse order, a directory comes before its parent.
+        // Iterate over the sorted paths in reverse, so that each directory is removed before its parent.
         for dir in self.ledger.created_dirs.iter().rev() {
             if !used_dirs.contains(dir.as_str()) {
                 self.host.remove_empty_dir(dir)?;

@@ -1,7 +1,8 @@
 //! Installs the files of a file set around an action of its service.
 //!
 //! The runner calls [`Installer::install_for_action`], runs the action, and then calls [`Installer::confirm_loaded`] or
-//! [`Installer::fall_back`]. A job has prepared the files, so a failover renders nothing and checks nothing.
+//! [`Installer::fall_back`]. An earlier `Job` has already rendered and checked the files, so a failover renders nothing
+//! and checks nothing.
 //!
 //! New files are *on trial* until the service has run successfully with them. If it fails during that time, hafen
 //! restores the previous version.
@@ -50,8 +51,8 @@ impl<'a, M: FileHost> Installer<'a, M> {
         {
             self.fall_back(FAILED_ON_TRIAL_MESSAGE)?;
         }
-        // Run the pending checks of the newest files before a start. They may pass only now that the service's IP
-        // address is up or its file system is mounted.
+        // Run the pending checks of the newest files before a start. These checks may have had to wait until now, when
+        // the service's IP address is up or its file system is mounted.
         let check_result = if is_start { self.check_newest() } else { Ok(()) };
         let ledger = Arc::clone(&self.ledger);
         let Some(version) = self.version_for_action(&ledger, kind) else {

@@ -14,7 +14,7 @@ use hafen_model::{FileSet, FileSetId, FileSets, FileStatus, NodeId, OnChange, Re
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-/// The shortest line of a secret that is redacted in output. Shorter lines would match other text by chance.
+/// The shortest line of a secret that is redacted in output. Shorter lines would match unrelated output by chance.
 const MIN_SECRET_LINE_LEN: usize = 4;
 
 /// A request to bring one file set up to date on a node. If the node is not eligible for the file set, the job removes
@@ -66,7 +66,8 @@ pub struct FileJobResult {
     pub placement_dependencies: BTreeSet<ResourceId>,
     /// Whether the service can be started, if necessary with the previous version of its files.
     pub has_files: bool,
-    /// The resource that must stop before the job can change the files, because its stop may need the installed ones.
+    /// The resource that must stop before the job can change the files, because its stop action may need the files that
+    /// are installed now.
     pub awaits_stop_of: Option<ResourceId>,
 }
 
@@ -256,8 +257,9 @@ impl<M: FileHost> Installer<'_, M> {
     /// Whether installing `version` would replace a file of another version, or one that hafen did not install.
     fn would_replace_other_version(&self, version: &FileSetVersion) -> FileResult<bool> {
         let files = version.files_for(Role::Started);
-        // Any difference is then a manual edit. It must have the same status before and after a probe, because a new
-        // status can cause the next probe.
+        // If hafen has installed exactly these files, any difference on disk is a manual edit and not another version.
+        // The edit must get the same file status before and after a probe: a change of that status can trigger another
+        // probe, which would loop.
         if self.progress.installed_digest == Some(digest_of(files)) {
             return Ok(false);
         }

@@ -32,13 +32,13 @@ pub struct FileEntry {
 pub(super) type FileEntries = BTreeMap<String, FileEntry>;
 
 /// A node's persistent record of a file set: the rendered versions, and the paths that hafen manages. It must survive a
-/// power loss. It changes when the content of the files does, so a failover need not write it.
+/// power loss. The record changes only when the rendered files change, so a failover need not write it to disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct FileLedger {
     /// The version of the files that was rendered last.
     pub(super) newest: Option<FileSetVersion>,
-    /// Whether `newest` has passed its check.
+    /// Whether the files in `newest` have passed the file set's check commands.
     pub(super) checked: bool,
     /// The error with which the service failed after loading `newest`. While it is set, `newest` is not used.
     pub(super) refused: Option<String>,
@@ -47,7 +47,7 @@ pub struct FileLedger {
     pub(super) refused_elsewhere: bool,
     /// The digest of the templates and other inputs in the commit from which `newest` was rendered.
     stamp: Digest,
-    /// `newest` differs from `previous` only because a service has moved.
+    /// The newest rendered files differ from the previous ones only because a service has moved to another node.
     #[serde(rename = "only_moved")]
     only_placement_changed: bool,
     /// The version to fall back to, until the service has run successfully with `newest`.
@@ -64,7 +64,7 @@ pub struct FileLedger {
     /// The resource that reads the files. It is stored here because the files must stay while the resource runs, even
     /// after its manifest was removed.
     pub(super) service: Option<ResourceId>,
-    /// A message for operators that says where the last backups are.
+    /// A message for operators that says where hafen has put its most recent backups of edited or replaced files.
     pub(super) note: String,
 }
 
@@ -105,7 +105,7 @@ pub(super) struct ManagedPath {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct InstallProgress {
-    /// The digest of the files in place. None while they are being replaced.
+    /// The digest of the files that are installed on disk. None while they are being replaced.
     #[serde(rename = "laid")]
     pub(super) installed_digest: Option<Digest>,
     /// The digest of the [`FileSetVersion`] to which the installed files belong.

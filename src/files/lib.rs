@@ -1,9 +1,10 @@
 //! Rendered files: their content, and how they are installed on a node and removed again.
 //!
-//! `facts`: the nodes and services that templates see. `render` and `engine`: templates → texts. `analysis`: renders
-//! all file sets of a commit once. `ledger`: what a node stores about a file set. `job`: prepares and checks a file
-//! set. `installer`: installs it around an action of its service. `install`: writes the files. `push_check`: checks a
-//! pushed commit. `machine`: the trait for IO. `memory`: its implementation for tests and the simulator.
+//! `facts` collects the nodes and services that templates see. `render` and `engine` turn templates into texts.
+//! `analysis` renders all file sets of a commit once. `ledger` defines what a node stores about a file set. `job`
+//! prepares and checks a file set. `installer` installs a file set before an action of its service, and `install`
+//! writes the files. `push_check` checks a pushed commit. `machine` has the trait for IO, and `memory` implements that
+//! trait for tests and the simulator.
 //!
 //! Invariants, also if the daemon or the machine dies between any two steps:
 //! - no file is put in place before its whole file set has passed the check;

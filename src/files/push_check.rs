@@ -5,7 +5,7 @@ use crate::{FileError, FileHost, FileResult, Installer, PathChanges, Renderer};
 use hafen_model::{FileSet, FileSetId, FileSets, NodeId, ServicePlacements};
 use std::sync::Arc;
 
-/// Why a node could not use a set of a commit that is being pushed.
+/// Why a node could not use a file set of a commit that is being pushed.
 #[derive(Debug, Clone, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct FileSetProblem {
     pub set: FileSetId,

@@ -50,7 +50,7 @@ impl Work<'_> {
             return Err(DiskError::Missing(volume.record.place.clone()).into());
         }
         let size = self.begin_disk_creation(&volume.id, disk)?;
-        // An earlier attempt has left an incomplete volume.
+        // A volume that exists at this point is left over from an interrupted creation. It is incomplete, so remove it.
         if existing_volume.is_some() {
             self.host.remove_volume(volume)?;
         }

@@ -81,8 +81,9 @@ impl Work<'_> {
             return Ok(());
         }
         let Some(size) = volume.record.size else { return Ok(()) };
-        // Ask the cluster before overwriting the disk. If the peer already has a complete volume, it has reported that
-        // before it connected, and the cluster refuses this report.
+        // Before overwriting the disk, report to the cluster that writing the image begins. The cluster refuses this
+        // report if the peer already has a complete volume, because the peer reports such a volume before it connects.
+        // The refusal protects the peer's data.
         self.report_disk(id, DiskReport::Fills { size, percent: 0 })?;
         self.host.extend_volume(&volume, size)?;
         self.host.drbd(&volume, DrbdRequest::Resize(size))?;
@@ -171,8 +172,8 @@ impl Work<'_> {
             self.report_disk(&volume.id, DiskReport::Made(size))?;
         }
         let behind = record.behind.get(self.node);
-        // The index of the log entry that marked this node's data as untrustworthy, if there is one. Such data is
-        // wiped.
+        // The index of the log entry that says that this node's disk replica must not be used any more, if there is
+        // one. Such a replica is emptied and then gets a full resync from the peer.
         let untrusted_since_index = behind.filter(|behind| behind.doubted).map(|behind| behind.noted_at);
         let status = match self.host.drbd_status(volume)? {
             Some(status) if status.is_primary => status,

@@ -1,7 +1,8 @@
 //! Guests: what one node does to start, stop and migrate a virtual machine, and to maintain its disks.
 //!
-//! Input → output: an action under a claim, a request of another node, or a periodic reconciliation → calls of a
-//! [`GuestHost`] and reports to a [`GuestClusterView`]. The daemon and the simulator each implement both traits.
+//! The work is triggered by an action under a claim, a request of another node, or a periodic reconciliation. This
+//! crate then calls a [`GuestHost`] and sends reports to a [`GuestClusterView`]. The daemon and the simulator each
+//! implement both traits.
 //!
 //! Invariants:
 //! - libvirt may carry out a request long after its caller has given up. So every new process starts paused, with a
@@ -59,7 +60,7 @@ pub struct Work<'a> {
     pub node: &'a NodeId,
 }
 
-/// The result of one attempt in [`Work::retry`].
+/// The result of one iteration of the loop in [`Work::retry`].
 enum AttemptOutcome<T = ()> {
     Done(T),
     /// A later attempt may succeed. If no time is left, this is the error.

@@ -44,7 +44,8 @@ impl Work<'_> {
         if !claim.is_running() {
             return Ok(None);
         }
-        // The log says that the guest runs here, so any migration that the host remembers has failed.
+        // The Raft log says that the guest still runs on this node. So if this host has a record of an outgoing
+        // migration, that migration has failed.
         if let Some((_, progress)) = self.host.last_migration()? {
             // Abort the transfer, which can outlive its `virsh` process. Ignore the error that libvirt returns if no
             // transfer runs.

@@ -1,10 +1,10 @@
 //! Git: pushes, fetches, and the files of a revision.
 //!
-//! Answers: which files does this revision contain, is it a descendant of another revision, which objects does a peer
-//! lack, and which options did the pusher set.
+//! This crate finds out which files a revision contains, whether it descends from another revision, which objects a
+//! peer lacks, and which options the pusher has set.
 //!
-//! Input → output: a bare repository ([`Repo`], `DATA_DIR/repo.git`), packs from peers, a url, and the data that `git
-//! receive-pack` gives to its hooks ([`receive`]) → file contents, packs, revisions, or a [`SourceError`].
+//! It works on a bare repository ([`Repo`], `DATA_DIR/repo.git`). New commits arrive in packs from peers, by a fetch
+//! from a url, or by a push, whose hooks use [`receive`]. Failures are returned as a [`SourceError`].
 //!
 //! Invariants:
 //! - Only the daemon moves `refs/heads/main`, through [`Repo::set_main`]; the ref is a cache of the log.

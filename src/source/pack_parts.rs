@@ -245,7 +245,8 @@ impl Repo {
 fn remove_unused_packs(directory: &Path) {
     for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
         let age = entry.metadata().and_then(|meta| meta.modified()).map(|modified| modified.elapsed());
-        // A time in the future means that the clock went back.
+        // A modification time in the future means that the clock went back. The file's age is then unknown, so it is
+        // removed too.
         if age.is_ok_and(|age| age.map_or(true, |age| age >= UNUSED_PACK_TTL)) {
             let _ = fs::remove_file(entry.path());
         }

@@ -1,9 +1,8 @@
 //! Runs the installed `git` with a timeout.
 //!
-//! Input → output: arguments, a directory, a timeout → the output of git (limited in size), or an error. Invariant:
-//! when a call returns, no process of its group runs any more, except a process that has created its own session. git
-//! does not inherit the variables that would point it to another repository (`GIT_DIR` and others, which are set when
-//! hafen itself runs in a hook).
+//! A call returns the output of git, which is limited in size, or an error. Invariant: when a call returns, no process
+//! of its group runs any more, except a process that has created its own session. git does not inherit the variables
+//! that would point it to another repository (`GIT_DIR` and others, which are set when hafen itself runs in a hook).
 
 use super::error::{SourceError, is_disk_full_message};
 use nix::sys::signal::{Signal, killpg};

@@ -443,7 +443,8 @@ fn ensure_content(path: &Path, content: &str) -> Result<(), SourceError> {
 
 fn remove_stale_lock(path: &Path) {
     let Ok(modified) = fs::symlink_metadata(path).and_then(|meta| meta.modified()) else { return };
-    // A negative age means that the clock went back, which can happen after a power loss.
+    // Also remove a lock file whose modification time is in the future: the clock went back, which can happen after a
+    // power loss.
     if modified.elapsed().map_or(true, |age| age >= STALE_LOCK_AGE) {
         let _ = fs::remove_file(path);
     }

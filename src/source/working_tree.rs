@@ -1,7 +1,7 @@
 //! The local repository that contains a given path. Commands compare the cluster with it.
 //!
-//! Input → output: a path → its [`Repo`] and the path inside it; the name of a revision → the commit. Changes nothing,
-//! and does not use the network.
+//! This module finds the [`Repo`] that contains a path, and resolves the name of a revision to a commit. It changes
+//! nothing, and does not use the network.
 
 use crate::unreadable::UnreadableRepoCause;
 use crate::{Repo, SourceError};

@@ -19,7 +19,7 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::Path;
 
 /// The largest existing file that hafen replaces. The limit is needed because hafen stores the original content in the
-/// file set's ledger, to restore it later.
+/// file set's persistent record, to restore it later.
 const MAX_FILE_BYTES: u64 = 16 << 20;
 /// The most symbolic links that are followed in one path. Linux has the same limit.
 const MAX_SYMLINKS: u32 = 40;
@@ -50,7 +50,8 @@ pub fn open_dir(path: &Path, missing_dirs: MissingDirs) -> io::Result<File> {
             Err(Errno::ENOENT) if missing_dirs == MissingDirs::Create => {
                 mkdirat(&current_dir, name.as_os_str(), Mode::S_IRWXU)?;
                 current_dir = open_child_dir(&current_dir, &name)?;
-                // Open the new directory to all users: with the daemon's strict umask, the service could not enter it.
+                // Set mode 0755 on the new directory. It was created with mode 0700, so a service that runs as another
+                // user could not enter it.
                 if is_trusted_dir(&current_dir)? {
                     current_dir.set_permissions(Permissions::from_mode(0o755))?;
                 }

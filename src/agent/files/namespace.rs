@@ -37,7 +37,7 @@ pub fn create_namespace(changes: &PathChanges, scratch_dir: &Path) -> io::Result
 fn enter_new_namespace(changes_by_dir: &BTreeMap<PathBuf, DirChanges<'_>>, scratch_dir: &Path) -> io::Result<File> {
     unshare(CloneFlags::CLONE_NEWNS)?;
     mount_with_flags(None, Path::new("/"), MsFlags::MS_REC | MsFlags::MS_PRIVATE)?;
-    // In reverse order, a directory comes before its parent.
+    // Iterate over the sorted paths in reverse, so that each directory is covered before its parent.
     for (dir, changes) in changes_by_dir.iter().rev() {
         overlay_dir(dir, changes, scratch_dir)?;
     }
@@ -47,7 +47,8 @@ fn enter_new_namespace(changes_by_dir: &BTreeMap<PathBuf, DirChanges<'_>>, scrat
 /// Covers a directory with a tmpfs that has the changed files and all of its other entries.
 fn overlay_dir(dir: &Path, changes: &DirChanges<'_>, scratch_dir: &Path) -> io::Result<()> {
     mount(Some("view"), scratch_dir, Some("tmpfs"), MsFlags::empty(), Some("mode=700"))?;
-    // The new files come first, because a write could reach the real file system once anything is bind-mounted.
+    // Write the new files before the bind mounts are made. Afterwards, a write could pass through a bind mount and
+    // change the real file system.
     for (relative_path, entry) in changes {
         if let Some(entry) = entry {
             FileInDir::open(&scratch_dir.join(relative_path), MissingDirs::Create)?

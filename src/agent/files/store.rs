@@ -110,7 +110,8 @@ impl FileSetStore {
         create_private_dir(&self.runtime_dir.join("view"))
     }
 
-    /// The path of a file set's ledger. It is in the data directory, because the ledger must survive a reboot.
+    /// The path of a file set's ledger, which is its persistent record. It is in the data directory, because the ledger
+    /// must survive a reboot.
     fn ledger_path(&self, file_set: &FileSetId) -> PathBuf {
         self.persistent_dir.join(file_name(file_set, "ledger"))
     }

@@ -10,7 +10,8 @@ use hafen_model::spec::guest::{DiskLocation, SizeMib};
 use std::net::SocketAddr;
 use std::path::Path;
 
-/// The name of the script that DRBD runs as its `fence-peer` handler. It is installed in the directory of the shims.
+/// The name of the script that DRBD runs as its `fence-peer` handler. It is installed next to hafen's replacements for
+/// Pacemaker's tools.
 pub const FENCE_PEER_HANDLER: &str = "hafen-fence-peer";
 
 /// The exit code with which `hafen shim hafen-fence-peer` passes a verdict to the handler script. The codes differ from
@@ -111,8 +112,8 @@ impl LocalGuestHost {
                 self.drbdadm(volume, &["check-resize"]).ok();
                 self.drbdadm(volume, &["up"])
             }
-            // `Down` and the following requests use `drbdsetup`, which needs no resource file. So they also work on a
-            // node that was removed from the manifests.
+            // `Down` and the following requests use `drbdsetup`, which needs no resource file. So these requests also
+            // work on a node that was removed from the manifests.
             DrbdRequest::Down => {
                 self.run_journalled(&["drbdsetup", "down", &name])?;
                 remove_if_exists(volume.record.place.source_path(&volume.id))

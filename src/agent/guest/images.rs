@@ -169,7 +169,8 @@ impl LocalGuestHost {
         }
     }
 
-    /// Provides the files that a domain needs besides its disks: CD-ROMs, the cloud-init seed and the TPM's state.
+    /// Provides the files that a libvirt domain needs besides its disks: CD-ROMs, the cloud-init seed and the TPM's
+    /// state.
     pub(super) fn provide_media(&self, guest: &Guest) -> HostResult {
         for image in &guest.cdroms {
             self.ensure_cached(image)?;
@@ -208,7 +209,7 @@ impl LocalGuestHost {
         let meta_data_arg = format!("meta-data={}", self.state_file("meta-data").display());
         let user_data = user_data_path(name);
         let user_data_arg = format!("user-data={user_data}");
-        // The seed can hold secrets, so only root may read it. libvirt opens it for the guest.
+        // The cloud-init ISO image can hold secrets, so only root may read it. libvirt opens it for the guest.
         let mut args = vec!["sh", "-c", r#"umask 077; exec "$@""#, "sh", "xorrisofs", "-quiet", "-V", "cidata"];
         args.extend(["-J", "-r", "-o", &seed, "-graft-points", &meta_data_arg]);
         // The user data may be missing: the guest may have been started with a `cloudInit` that its manifest no longer

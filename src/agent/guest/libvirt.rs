@@ -28,7 +28,7 @@ const ALREADY_ACTIVE_MESSAGE: &str = "already active";
 /// What `virsh undefine` before 8.9 prints about the option `--keep-tpm`, which it does not know.
 const UNKNOWN_KEEP_TPM_MESSAGE: &str = "keep-tpm";
 
-/// The state file with the id of the last migration. `virsh` holds a lock on it while it runs.
+/// The state file with the id of the last migration. This file is locked for as long as `virsh migrate` runs.
 pub const MIGRATION_FILE: &str = "move";
 /// The state files to which [`DETACH_SCRIPT`] writes the output and the exit code of `virsh migrate`.
 const MIGRATION_OUTPUT_FILE: &str = "move.said";
@@ -94,7 +94,8 @@ pub(super) fn check_prerequisites(guest: &Guest, start_kind: StartKind) -> HostR
         }
     }
     let meminfo = read_if_exists("/proc/meminfo")?.unwrap_or_default();
-    // A boot is tried with any amount of memory, because the guest would be down otherwise.
+    // Only an incoming migration is refused for lack of free memory. A normal start is tried anyway, because refusing
+    // it would leave the guest down.
     if start_kind == StartKind::IncomingMigration
         && let Some(available_mib) = available_memory_mib(&meminfo)
         && available_mib < guest.memory.0

@@ -126,8 +126,8 @@ impl LocalGuestHost {
         with_path_context(&path, hafen_fs::replace_unsynced(&path, text.as_bytes(), FileMode::Default))
     }
 
-    /// Runs a program and records it in the operation journal. If the daemon dies meanwhile, it kills the program after
-    /// its restart.
+    /// Runs a program and records it in the operation journal. If the daemon dies while the program runs, the restarted
+    /// daemon finds the journal entry and kills the program.
     fn spawn_journalled(
         &self,
         args: &[&str],

@@ -88,7 +88,8 @@ pub fn has_threads(pid_and_start_time: &str) -> bool {
     if stat.start_time != start_time {
         return false;
     }
-    // A process is a zombie as soon as its main thread has exited.
+    // A process shows as a zombie as soon as its main thread has exited, although other threads may still run. So count
+    // the threads of a zombie.
     !stat.is_zombie || fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|tasks| tasks.count() > 1)
 }
 

@@ -127,7 +127,8 @@ impl VolumeStorage for FileStorage<'_> {
     }
 
     fn remove(&self) -> HostResult {
-        // The file belongs to hafen only if it is marked as complete.
+        // Delete the disk file only if this cluster's marker says that hafen has finished creating it. Any other file
+        // at this path may belong to somebody else.
         if self.find()?.is_some_and(|existing_volume| existing_volume.stage == Some(VolumeStage::Ready)) {
             processes::require_unused(&self.path)?;
             remove_if_exists(&self.path)?;

@@ -1,9 +1,10 @@
 //! A built-in client for Redfish: switches the power of one machine through its BMC, and reads the power state after
 //! every change.
 //!
-//! A [`FenceAgentRequest`] for the agent `redfish` → a [`FenceReading`]. Parameters: `ip` (and `ipport`) or `url`;
-//! `system` (or `targets`, or neither if the BMC has one system only); `username`; the secret `password`; for TLS `ca`
-//! (a PEM file with the certificate of the CA or of the BMC itself) or `insecure: "true"`.
+//! The client carries out a [`FenceAgentRequest`] for the agent `redfish`, and returns a [`FenceReading`]. The device's
+//! parameters are: `ip` (and `ipport`) or `url`; `system` (or `targets`, or neither if the BMC has one system only);
+//! `username`; the secret `password`; for TLS `ca` (a PEM file with the certificate of the CA or of the BMC itself) or
+//! `insecure: "true"`.
 //!
 //! Invariants: only the `PowerState` that is read after a change counts, never the BMC's answer to the change.
 //! `PoweredOff` means that the system read `Off` after `ForceOff` was sent, also if the BMC refused `ForceOff` because
@@ -27,7 +28,7 @@ use std::time::{Duration, Instant};
 
 /// The name of the agent in manifests.
 pub(super) const AGENT_NAME: &str = "redfish";
-/// Pause between two readings while the power changes.
+/// Pause between two queries of the power state while hafen waits for that state to change.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How long hafen waits for the power state to change after a reset request. It then sends the request again, as often
 /// as the device's `retries` allow. Some BMCs take ten seconds.
@@ -173,7 +174,8 @@ impl BmcClient {
         let body = serde_json::json!({ "ResetType": power.reset_type() });
         let refusal = match self.request_json(Method::POST, &reset_path, Some(&body)).await {
             Ok(_) => None,
-            // Many BMCs refuse to switch off a system that is off already. The state that is read next decides.
+            // Many BMCs refuse to switch off a system that is off already. So keep the refusal, and report it only if
+            // the power state that is read next is not the requested one.
             Err(RedfishError::Permanent(refusal)) => Some(refusal),
             Err(error) => return Err(error),
         };

@@ -14,8 +14,8 @@ use hafen_model::{
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The time-out for updating one file set, including its check commands. After it, the node continues with its other
-/// file sets.
+/// The time-out for updating one file set, including its check commands. When the time-out expires, the node continues
+/// with its other file sets.
 const JOB_TIMEOUT: Duration = Duration::from_secs(120);
 
 #[derive(Debug, thiserror::Error)]
@@ -117,8 +117,8 @@ impl RunnerInner {
     async fn run_with_newest_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
         let installed_files = match self.install_files(request, files).await {
             Ok(installed_files) => installed_files,
-            // Report a failure instead of "not run". The cluster answers a failed promote or demote with a stop, and a
-            // stop needs no files.
+            // The files could not be installed. Report the promote or demote as failed instead of "not run", so that
+            // the cluster recovers by stopping the service. That stop can succeed, because it installs no files.
             Err(error) if matches!(request.kind, ActionKind::Promote | ActionKind::Demote) => {
                 return ActionResult::failed(error);
             }
@@ -139,8 +139,8 @@ impl RunnerInner {
         ActionResult::new(outcome.status, outcome.output)
     }
 
-    /// Repeats a failed action with the previous version of the files. It never reports "not run", because the first
-    /// attempt has run.
+    /// Repeats a failed action with the previous version of the files. It never reports "not run", because the agent
+    /// has already run once, with the new files.
     async fn run_with_previous_files(&self, request: &AgentRequest, files: &ActionFiles) -> ActionResult {
         let installed_files = match self.install_files(request, files).await {
             Ok(installed_files) => installed_files,
@@ -150,7 +150,7 @@ impl RunnerInner {
         if outcome.succeeded(request.kind) {
             return self.confirm_files(request, installed_files, files.role, outcome).await;
         }
-        // The action fails with the previous files too, and there is no third attempt. This call only records that the
+        // The action fails with the previous files too, and is not run a third time. This call only records that the
         // new files were not the cause.
         self.try_fall_back(request, files, &outcome).await;
         let status = if outcome.status == ExecStatus::NotRun { ExecStatus::Failed } else { outcome.status };

@@ -1,9 +1,9 @@
 //! Runs actions: the entry point of this module.
 //!
-//! [`AgentRequest`] → [`AgentOutcome`]. Either an OCF agent does the work, in its cgroup and with a journal entry, or
-//! systemd does. After a start, promotion, demotion, reload or `migrate_from`, the runner watches for the death of the
-//! service. It ends this watch before any action that may end processes, so that an intended end is never reported as a
-//! death.
+//! The runner carries out an [`AgentRequest`] and returns an [`AgentOutcome`]. Either an OCF agent does the work, in
+//! its cgroup and with a journal entry, or systemd does. After a start, promotion, demotion, reload or `migrate_from`,
+//! the runner watches for the death of the service. It ends this watch before any action that may end processes, so
+//! that an intended end is never reported as a death.
 //!
 //! Invariants: an action that has begun runs to its end or its time-out, even if the caller stops waiting for it.
 

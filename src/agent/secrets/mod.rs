@@ -1,11 +1,12 @@
 //! Reads and decrypts secrets on the node that needs them, just before the agent runs.
 //!
-//! [`SecretRefs`] → the values by parameter name, or an error. The error says where the secret is written, for which
-//! recipients it is encrypted, and which key this node has. The key is an age identity file that only root can read
-//! (age-encryption.org/v1, X25519).
+//! The caller passes [`SecretRefs`], and gets the plain values by parameter name, or an error. The error says where the
+//! secret is written, for which recipients it is encrypted, and which key this node has. The key is an age identity
+//! file that only root can read (age-encryption.org/v1, X25519).
 //!
 //! Invariants: a decrypted secret is never stored, logged or part of an error, and its memory is wiped when it is
-//! dropped. Sizes are limited, and so is the time. Passphrases are not supported, because they are slow by design.
+//! dropped. The sizes of secrets and key files are limited, which also bounds the time that decryption takes.
+//! Passphrases are not supported, because they are slow by design.
 //!
 //! Not here: SOPS files (`sops`); removing secrets from the output of agents (`ocf::redact`).
 

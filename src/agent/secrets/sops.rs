@@ -1,9 +1,10 @@
 //! Decrypts one value of a SOPS file.
 //!
-//! [`SopsDocument`] and this node's [`AgeKeys`] → the value. The format is that of getsops/sops. The data key is
-//! encrypted with age for each recipient. Every value is encrypted with AES-256-GCM and a nonce of 32 bytes, and bound
-//! to its path of keys in the document. An authentication code over all values (SHA-512, encrypted in the same way and
-//! bound to the time of the last change) shows whether a value was added, removed or exchanged.
+//! The value is taken from a [`SopsDocument`] and decrypted with this node's [`AgeKeys`]. The format is that of
+//! getsops/sops. The data key is encrypted with age for each recipient. Every value is encrypted with AES-256-GCM and a
+//! nonce of 32 bytes, and bound to its path of keys in the document. An authentication code over all values (SHA-512,
+//! encrypted in the same way and bound to the time of the last change) shows whether a value was added, removed or
+//! exchanged.
 //!
 //! Invariant: if the authentication code does not match, no value of the file is returned.
 

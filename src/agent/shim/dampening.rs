@@ -1,7 +1,7 @@
 //! Holds back changes of attributes (`attrd_updater --delay`), so that a short loss of a link moves no service.
 //!
 //! The first change begins the delay. When that is over, the newest value is written. A change back to the written
-//! value ends the delay. Pure: the caller does the waiting.
+//! value ends the delay. This module has no timer: the caller waits for the delay to end.
 
 use hafen_model::{NodeId, duration};
 use std::collections::BTreeMap;

@@ -34,7 +34,8 @@ pub const TOOLS: [&str; 7] =
 /// A stand-in for `pacemakerd`. The agents' function `ocf_local_nodename` asks `crm_node` for the node's name only if
 /// this program exists.
 const PACEMAKERD_SCRIPT: &str = "#!/bin/sh\necho 'Pacemaker 2.1.5 (hafen answers for its tools)'\n";
-/// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which is the directory of the shims.
+/// Programs that the agents nfsnotify and clvm expect in `HA_SBIN_DIR`, which hafen sets to the directory of its
+/// replacements for Pacemaker's tools.
 const LINKED_SBIN_PROGRAMS: [&str; 4] = ["sm-notify", "clvmd", "cmirrord", "lvmconf"];
 /// Pacemaker's exit code for an object that does not exist (`CRM_EX_NOSUCH`).
 const EXIT_NO_SUCH_OBJECT: i32 = 105;

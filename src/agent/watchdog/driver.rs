@@ -1,7 +1,8 @@
 //! The kernel's interface to watchdogs: the facts about a device that is not open, and the calls on an open device.
 //!
-//! Input: the path of a device, or an open device. Output: what sysfs and the driver report. Opening a device starts
-//! it, and with `nowayout` it cannot be stopped again. So hafen reads as much as possible before it opens a device.
+//! This module reads what sysfs shows about a device, and what the driver reports once the device is open. Opening a
+//! device starts it, and with `nowayout` it cannot be stopped again. So hafen reads as much as possible before it opens
+//! a device.
 //!
 //! Deliberately absent: whether a device is good enough (`model::watchdog`), and how it is used ([`super`]).
 
@@ -19,8 +20,8 @@ use std::time::Duration;
 const WDIOF_SETTIMEOUT: u32 = 0x0080;
 /// A flag of linux/watchdog.h: the device keeps running after a close, unless `V` was written to it first.
 pub const WDIOF_MAGICCLOSE: u32 = 0x0100;
-/// The major and minor number of `/dev/watchdog`. This node stands for `watchdog0`, or for a legacy driver that has no
-/// entry in `/sys/class/watchdog`.
+/// The major and minor number of `/dev/watchdog`. This device file stands for `watchdog0`, or for a legacy driver that
+/// has no entry in `/sys/class/watchdog`.
 const MISC_DEVICE_NUMBERS: (u64, u64) = (10, 130);
 
 /// The facts about a device that can be read without opening it.

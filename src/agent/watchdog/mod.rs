@@ -1,9 +1,9 @@
 //! The watchdog device of this machine: hafen arms it, pets it for as long as its lease allows, and never stops it by
 //! accident.
 //!
-//! Input: a device, a time-out, and repeatedly the time until which petting is allowed. Output: pets. They come from a
-//! separate thread, so that a busy executor or a slow disk can neither delay a pet nor delay the moment when petting
-//! must stop.
+//! The caller names a device and a time-out, and then keeps extending the time until which petting is allowed. The pets
+//! (keep-alive calls) come from a separate thread, so that a busy executor or a slow disk can neither delay a pet nor
+//! delay the moment when petting must stop.
 //!
 //! Invariants: the thread checks the allowed time before every pet. This time is written to a file before it is valid,
 //! so that after a restart the new daemon does not pet longer than the old one was allowed to. hafen stops the device
@@ -221,7 +221,8 @@ fn pet_loop(shared: &WatchdogShared) {
 }
 
 impl WatchdogShared {
-    /// Ignores a poisoned lock: the data is consistent after each use.
+    /// Locks the state of the watchdog devices. A poisoned mutex is ignored, because every holder leaves that state
+    /// consistent.
     fn lock(&self) -> MutexGuard<'_, DeviceState> {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }

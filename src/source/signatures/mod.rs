@@ -1,8 +1,8 @@
 //! Checks whether the commits of a push are signed as the rules require.
 //!
-//! Input → output: the target and its rules, the pushed tip and its rules → nothing, or the reason for a refusal as a
-//! text for the pusher. `verify` checks a single signature. This module decides which commits are checked, and by which
-//! rules.
+//! The check gets the cluster's target and the pushed tip, each with its signature rules. If it refuses the push, it
+//! returns the reason as a text for the pusher. `verify` checks a single signature. This module decides which commits
+//! are checked, and by which rules.
 //!
 //! Rules of this module:
 //! - The rules of the *target* apply to a push, not those in the push itself. Otherwise everyone who may push could

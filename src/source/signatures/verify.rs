@@ -1,10 +1,10 @@
 //! Verifies the signature of one commit and finds its signer.
 //!
-//! Input → output: a commit, and signers as an `allowed_signers` file and as armored keys → the signer, or the reason
-//! why the signature does not count. It runs `ssh-keygen` and `gpg` with a temporary `HOME` that contains only
-//! these signers, so that no key, setting or agent of the daemon's user has an influence. It does not use `git
-//! verify-commit`, which checks whether a key was valid at the date in the commit: the owner of an expired key could
-//! write an earlier date.
+//! The allowed signers are given as an `allowed_signers` file and as armored OpenPGP keys. The result is the commit's
+//! signer, or the reason why the signature does not count. The verifier runs `ssh-keygen` and `gpg` with a temporary
+//! `HOME` that contains only these signers, so that no key, setting or agent of the daemon's user has an influence. It
+//! does not use `git verify-commit`, which checks whether a key was valid at the date in the commit: the owner of an
+//! expired key could write an earlier date.
 //!
 //! Invariant: [`SignatureStatus::Good`] is returned only if the commit has exactly one signature, the signature covers
 //! exactly this commit, and its key is listed and neither expired nor revoked at the present time.
