@@ -200,7 +200,7 @@ fn read_in_background(stream: Option<impl Read + Send + 'static>) -> mpsc::Recei
         }
         let _ = sender.send(output);
     };
-    // If no thread can be started, the output is lost. That is acceptable, because it is only used in messages.
+    // If no thread can be started, the output is lost, and the caller treats it as empty.
     let _ = thread::Builder::new().name("git-output".into()).spawn(read_stream);
     receiver
 }
