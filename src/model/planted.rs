@@ -151,11 +151,11 @@ faults! {
     AdoptedDiskRemade,
     /// The failed stops of one resource fence one node after the other.
     FailedStopFencesAgain,
-    /// A failed stop fences a node without which the others have no quorum.
+    /// A node is fenced after a failed stop, although the other nodes have no quorum without it.
     FailedStopLosesQuorum,
     /// A newly added node stands for election while it still replays Raft memberships from before it was added.
     StandsBeforeJoin,
-    /// A service that must move takes capacity on a node before the services that already run there have got theirs.
+    /// A service that must move gets a node's capacity first, and so displaces services that already run there.
     MovedServiceEvicts,
     /// A service is allowed to use the IP address of a node.
     NodeAddressAccepted,

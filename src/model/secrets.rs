@@ -1,8 +1,8 @@
 //! Secrets in a desired state: a reference to a file, or the encrypted text. Never the clear text.
 //!
-//! Three forms: a file on the node that runs the agent; a value in the manifest, encrypted with age; a value in a SOPS
-//! file of the same commit. For the last two, the node that runs the agent decrypts the value with its own key, just
-//! before it runs the agent.
+//! A secret has one of three forms: a file on the node that runs the agent; a value in the manifest, encrypted with
+//! age; a value in a SOPS file of the same commit. For the last two, the node that runs the agent decrypts the value
+//! with its own key, just before it runs the agent.
 //!
 //! Invariant: nothing here was ever decrypted, so it may be in the log, in a snapshot and in a digest.
 //!

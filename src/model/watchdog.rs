@@ -5,9 +5,10 @@
 //! ([`LeaseTiming::inequality`]): `(selfStopAfter + stopBudget + 2 x watchdog time-out + resetLatency) x (1 + d) +
 //! margin <= leaseTtl x (1 - d)`.
 //!
-//! The time-out counts twice, because some devices count it in two stages, and the last pet may come just before the
-//! end. `d` limits how far the clocks of two machines drift apart. All functions are pure and count whole microseconds.
-//! They round so that the inequality never holds by rounding alone.
+//! The watchdog's time-out appears twice in the sum, because some devices reset the machine only after it has expired
+//! twice, and the last pet may come just before `stopBudget` ends. `d` limits how far the clocks of two machines drift
+//! apart. All functions are pure and count whole microseconds. They round so that the inequality never holds by
+//! rounding alone.
 
 use super::duration;
 use serde::{Deserialize, Serialize};

@@ -31,8 +31,8 @@ pub struct PeerContact {
     pub reports: BTreeMap<NodeId, (Option<BootId>, Duration)>,
 }
 
-/// A peer may report up to this many missing heartbeats of another node without anything being wrong. The report is
-/// sent one interval late, it is read another interval later, and a datagram may be lost.
+/// A peer may report up to this many missing heartbeats of another node without anything being wrong. The report can be
+/// one heartbeat interval old when it is sent and another interval older when it is read, and a datagram may be lost.
 const MAX_NORMAL_SILENT_BEATS: u32 = 4;
 
 /// Adding this to the last sequence number in a snapshot gives a heartbeat that is certainly not sent yet. Snapshots
@@ -55,7 +55,8 @@ impl ContactSnapshot {
     /// that the leader has already decided about it. The daemon may then take snapshots less often.
     pub fn is_settled(&self, heartbeat: Duration, suspect_after: Duration) -> bool {
         for contact in self.peers.values() {
-            // Even one missing heartbeat matters here, because the leader checks the node's power after the third.
+            // Even one missing heartbeat matters here, because after three missing heartbeats the leader asks the
+            // node's fencing devices for its power state.
             if is_growing_silence(contact.age, heartbeat * 3 / 2, suspect_after) {
                 return false;
             }

@@ -1,5 +1,6 @@
-//! Schedules the reconciliation of each guest on this node. A run is due after every change in the log that concerns
-//! the guest, and after the delay that the previous run asked for.
+//! Schedules the reconciliation of each guest on this node. To reconcile a guest means to change it and its disks until
+//! they match the committed state. A run is due after every change in the log that concerns the guest, and after the
+//! delay that the previous run asked for.
 //!
 //! Deliberately absent: what a run does. The crate `hafen-guest` decides that.
 

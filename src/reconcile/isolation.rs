@@ -79,8 +79,8 @@ pub(crate) fn detect_quorum_change(cx: &Context, lease: &Lease) -> Option<Quorum
         }
         return None;
     }
-    // A lease that is about to expire gets no grace time. The leader counts from its last acknowledgement, even if this
-    // daemon was stalled.
+    // A lease that is about to expire gets no grace time. The leader counts the lease from the last heartbeat that it
+    // acknowledged, and does not wait longer if this daemon was stalled.
     if let Some(age) = low_lease_age {
         return Some(QuorumChange::LeaseLow { age });
     }
@@ -210,7 +210,8 @@ impl Isolation {
         if !resource.managed || resource.maintenance || has_maintenance_override(&cx.state) {
             return false;
         }
-        // If the service may have been moved by hand, all nodes must probe it first.
+        // An admin may have migrated the service to another node by hand, so a restart here could run it twice. Only
+        // probes on all nodes can rule that out, and they need a quorum.
         if cx.state.feature_level >= SECTIONS_LEVEL && cx.state.may_be_on_other_node(claim) {
             return false;
         }
@@ -262,7 +263,8 @@ impl Isolation {
         for &key in instances_to_stop {
             local_state.assignment.remove(&key.instance);
             // The planner normally waits for further log entries before it stops an instance that a probe found, or one
-            // that is migrating. No entries will come without a quorum, so remove both marks.
+            // that is migrating. No entries will come without a quorum, so make the instance look like a normally
+            // running one.
             if let Some(claim) = local_state.claims.get_mut(key) {
                 claim.found_by_probe = false;
                 if claim.phase == Phase::MigratingTo {

@@ -1,7 +1,8 @@
 //! The core of one node: it decides what the node does next.
 //!
-//! Input: the time, and an [`NodeEvent`]. Output: [`Effect`]s. [`Node::step`] does no IO, has no clock and draws no random
-//! numbers. The daemon performs the effects and returns their results as events. The simulator runs the same code.
+//! [`Node::step`] takes the time and a [`NodeEvent`], and returns [`Effect`]s. It does no IO, has no clock and draws no
+//! random numbers. The daemon performs the effects and returns their results as events. The simulator runs the same
+//! code.
 //!
 //! Invariants:
 //! - nothing is executed before the `Join` command of this incarnation (one run of the daemon on one boot) is applied;

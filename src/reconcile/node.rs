@@ -129,7 +129,8 @@ impl Node {
         if cx.leadership.is_self && !self.lifecycle.is_restarting() {
             due_times.push(self.leader.next_status_due(cx));
         }
-        // In other states `decide` skips this work. Its timers would stay overdue and wake the daemon again and again.
+        // `decide` runs these components only on a node that has joined and is not restarting, fenced or retired. On
+        // any other node their timers would stay overdue and wake the daemon again and again.
         if !self.lifecycle.is_restarting() && cx.has_joined() && !cx.is_boot_fenced() && !self.retirement.is_retired() {
             due_times.extend([
                 self.ops.next_due(&self.isolation, &self.out.proposals),
@@ -189,7 +190,8 @@ impl Node {
     fn track_log_progress(&mut self) {
         self.log_progress.update(&self.cx, &mut self.out);
         if self.log_progress.is_lost() {
-            // The other nodes decide without this node. So it forgets their heartbeats, and thereby loses its quorum.
+            // This node is so far behind the log that the others treat it as lost. Dropping their heartbeats makes it
+            // act as a node without a quorum.
             self.cx.contacts.peers.clear();
         }
     }

@@ -1,8 +1,8 @@
 //! What a retired node does. A node is retired, and no longer a part of the cluster, if its disk was restored to an
 //! older state, or if `hafen recover` continued the cluster without it.
 //!
-//! Input: the fact that this node is retired. Output: stops of all services, in order, until probes see that nothing
-//! runs. The leader's side is in `leader::membership`.
+//! A retired node stops all its services, in order, until probes see that nothing runs. The leader's side is in
+//! `leader::membership`.
 //!
 //! The claims in the state of a retired node may be old, and a machine that was restored with its memory may run
 //! anything. So the node probes every resource that its state knows, with or without a claim. It proposes nothing, does

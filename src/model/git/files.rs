@@ -1,7 +1,7 @@
 //! Which files are manifests, and the limits for reading a tree of them.
 //!
-//! Input: the name of a file and its first bytes. Output: its [`FileKind`]. Directories and commits are both read with
-//! these rules, so a push reads the same files as `hafen validate`.
+//! The name of a file and its first bytes decide its [`FileKind`]. Directories and commits are both read with these
+//! rules, so a push reads the same files as `hafen validate`.
 
 use crate::Kind;
 use std::fmt;

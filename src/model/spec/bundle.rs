@@ -1,5 +1,5 @@
-//! Bundles: replicated containers. Each replica has its own address, its own connection and one instance of a resource
-//! inside.
+//! Bundles: replicated containers. Each replica has its own IP address, its own Pacemaker Remote connection, and one
+//! instance of a resource that runs in the container.
 //!
 //! The planner does not know bundles: a bundle expands to a Clone of a Group, with one clone replica for each bundle
 //! replica. Both builders of a [`Spec`] (`manifest::load` and the importer) call this module for that. The spec also
@@ -39,7 +39,7 @@ pub struct Bundle {
     pub resource: Option<ResourceId>,
     /// Resources that depend on the bundle wait only for the replica on their own node.
     pub interleave: bool,
-    /// Where the promotion scores of the resource inside are stored: with each container, or with its host.
+    /// Where the promotion scores of the resource in the containers are stored: with each container, or with its host.
     pub scores: ScoresOf,
     /// The position of the document among all documents. It breaks ties in the order of placement, like
     /// [`Resource::rank`].
@@ -113,15 +113,15 @@ pub enum BundlePart {
 /// The group, clone and resources that the planner uses for a bundle.
 #[derive(Debug, Clone)]
 pub struct ExpandedBundle {
-    /// The generated resources for the address, the container and the connection. The resource inside is not listed,
-    /// because it has its own document.
+    /// The generated resources for the address, the container and the connection. The resource that runs in the
+    /// container is not listed, because it has its own document.
     pub parts: Vec<(ResourceId, Resource)>,
     pub group: (ResourceId, Group),
     pub clone: CloneSpec,
 }
 
 impl Bundle {
-    /// Whether the cluster can connect into the containers. Only then can a resource run inside.
+    /// Whether the cluster can connect into the containers. Only then can it run a resource in them.
     pub fn is_reachable(&self) -> bool {
         self.network.address.is_some() || self.network.port.is_some()
     }

@@ -140,7 +140,7 @@ impl Location {
     pub fn score<'l>(&self, lookup_label: impl Fn(&str) -> Option<&'l str>) -> Score {
         match &self.weight_from {
             Some(name) => lookup_label(name).and_then(Score::parse).unwrap_or(Score::NEVER),
-            // `Required` only limits the nodes. It prefers none of them.
+            // `Required` restricts the resource to the selected nodes, but prefers none of these nodes over another.
             None if self.strength == Strength::Required => Score::ZERO,
             None => self.strength.score(self.weight),
         }

@@ -1,8 +1,8 @@
 //! Constraint sets (Pacemaker's resource sets): splits an Order or a Colocation with many resources into constraints
 //! between two resources.
 //!
-//! Input: the sets of an Order or a Colocation, in order. Output: the equivalent single [`Order`]s and [`Colocation`]s.
-//! Pacemaker Explained, "Resource Sets". Manifests and imported clusters both use this module.
+//! The sets of one constraint expand to equivalent [`Order`]s or [`Colocation`]s, as "Resource Sets" in Pacemaker
+//! Explained describes. Manifests and imported clusters both use this module.
 //!
 //! Semantics: an order goes from the first set to the last. In a colocation, each set is placed with the set after it,
 //! but within a set each member is placed with the member before it. `Forbidden` and `Avoid` keep each member apart

@@ -321,7 +321,7 @@ fn overlapping_uses(first_use_by_unit: &BTreeMap<SwitchedUnit, usize>, unit: &Sw
 
 impl Spec {
     /// Devices whose "off" proves nothing, with the reason. A push with such a device is refused. A commit that was
-    /// accepted earlier stays in force, but these devices are not trusted.
+    /// accepted earlier stays in force, but an "off" from these devices does not count as evidence.
     ///
     /// The replicated state stores these reasons, so nodes of all versions must compute the same strings. Never reword
     /// one that was released.

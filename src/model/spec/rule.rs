@@ -1,7 +1,7 @@
 //! Rules: conditions on a node and on the time.
 //!
-//! Input: a [`Rule`], a lookup of a node's labels and attributes, the time. Output: true or false. Pacemaker Explained,
-//! "Rules"; times are in UTC.
+//! A [`Rule`] is true or false for a given time and a node's labels and attributes. The semantics follow the chapter
+//! "Rules" of Pacemaker Explained. Times are in UTC.
 //!
 //! Invariant: every rule has a result for every input. If the node does not have the label, a comparison is false,
 //! except for `NotEqual` and `DoesNotExist`.

@@ -1,8 +1,8 @@
 //! Change windows: the times of the week when a commit may disturb services.
 //!
-//! Input: the windows and the time. Output: whether a window is open, or else when the next one opens. People choose
-//! these times by their local clocks, so time zones and daylight saving time apply. No safety guarantee depends on
-//! change windows.
+//! This module says whether a window is open at a given time, or else when the next one opens. People choose these
+//! times by their local clocks, so time zones and daylight saving time apply. No safety guarantee depends on change
+//! windows.
 //!
 //! Invariant: every input has a result. A window whose time zone is unknown on this machine is closed.
 

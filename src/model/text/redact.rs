@@ -1,6 +1,6 @@
 //! Hides secrets in output: the values of fields whose names suggest a secret, and passwords inside other strings.
 //!
-//! Input: the name and the value of a field. Output: the value with [`REDACTED`] in place of secrets.
+//! The functions take the name and the value of a field, and return the value with [`REDACTED`] in place of secrets.
 //!
 //! Deliberately absent: recognising a secret by its value. A secret in a field with a harmless name stays visible.
 

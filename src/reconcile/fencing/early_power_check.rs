@@ -1,9 +1,8 @@
 //! The early power check: the leader reads the power of a node that has just fallen silent. If it is off, the leader
 //! need not wait for `suspectAfter`.
 //!
-//! Input: heartbeats, and the answers of fencing devices. Output: requests for the power state, and whether the devices
-//! report a node as off. Such a report is not evidence. It only makes the node suspect, and the node is then fenced as
-//! usual.
+//! When several heartbeats of a node are missing, the leader asks the node's fencing devices for its power state. An
+//! answer of "off" is not evidence. It only makes the node suspect sooner, and the node is then fenced as usual.
 //!
 //! Invariants:
 //! - a device is asked once each time a node falls silent, and its answer counts only until the node is heard again;
@@ -97,8 +96,8 @@ impl SilencePeriod {
         Self { boot, duration, checked_devices: BTreeSet::new(), devices_reading_off: BTreeSet::new() }
     }
 
-    /// Asks each trusted fencing device of the silent node for the power state, unless it was already asked since the
-    /// node fell silent.
+    /// Asks each fencing device of the silent node for the power state, once per period of silence. Skips devices whose
+    /// "off" is unreliable, for example because they once reported it for a running node.
     fn check_devices(
         &mut self,
         cx: &Context,

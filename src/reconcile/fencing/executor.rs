@@ -94,8 +94,8 @@ impl FenceExecutor {
     /// Starts to switch the fenced node on again, unless this node has already started that.
     fn switch_on(&mut self, cx: &Context, id: AttemptId, attempt: &FenceAttempt, out: &mut Output) {
         match self.executions.get(&id) {
-            // The result of the switch-off is committed, so stop proposing it. This node may never have been informed
-            // of that, if the fenced node was the leader.
+            // The state shows that the result of the switch-off is committed, so stop proposing it. The answer to that
+            // proposal may never arrive if the fenced node was the leader.
             None | Some(ExecutionStage::Fenced { .. }) => {}
             Some(ExecutionStage::Fencing | ExecutionStage::SwitchingOn | ExecutionStage::SwitchedOn { .. }) => return,
         }

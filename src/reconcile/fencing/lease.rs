@@ -3,10 +3,10 @@
 //!
 //! A lease begins when the node *sent* a heartbeat that the leader later acknowledged, so the time that the
 //! acknowledgement takes does not matter. While the lease is fresh, the node pets its watchdog. Every
-//! [`Effect::PetWatchdog`] has an end time, so petting ends if the core stalls. When the lease runs low, the node acts
-//! as without a quorum and stops everything, in order. If a probe has not seen everything stopped when `selfStopAfter`
-//! and `stopBudget` are over, the watchdog resets the machine. A node without claims keeps petting, so that a broken
-//! switch does not reboot idle nodes.
+//! [`Effect::PetWatchdog`] has an end time, so petting ends if the daemon's main loop stalls. When the lease runs low,
+//! the node acts as without a quorum and stops everything, in order. If a probe has not seen everything stopped when
+//! `selfStopAfter` and `stopBudget` are over, the watchdog resets the machine. A node without claims keeps petting, so
+//! that a broken network switch does not reboot idle nodes.
 //!
 //! The node reports its watchdog and its lease times to the log. The leader relies on that report as long as it is in
 //! the committed state. So the node withdraws the report before it closes the watchdog or arms it with another
@@ -35,8 +35,8 @@ use std::time::Duration;
 
 /// The pause before a watchdog that could not be armed is tried again.
 const ARM_RETRY_DELAY: Duration = Duration::from_secs(30);
-/// How long after it was made a proposal with an unknown outcome may still be committed. A proposal times out after 10
-/// s at the node that made it, and after another 10 s at the leader.
+/// A proposal with an unknown outcome may still be committed for this long after it was made. A proposal times out
+/// after 10 s at the node that made it, and after another 10 s at the leader.
 const MAX_COMMIT_DELAY: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Clone, Default)]

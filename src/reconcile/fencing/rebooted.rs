@@ -1,6 +1,6 @@
 //! Detects that a boot has ended because its node has rebooted.
 //!
-//! Input: the state, and which boots are heard. Output: the old boots for which the leader proposes `Rebooted`. That
+//! When a node sends heartbeats from a new boot and its old boot is silent, the leader proposes `Rebooted`. That
 //! command ends the claims of the old boot, so that the new one may join. If two machines have the same identity, both
 //! boots stay alive, and `hafen status` shows a problem instead.
 //!
@@ -20,7 +20,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// How long a daemon listens before it decides that a boot is not heard. This is five heartbeat intervals by default,
-/// so a live machine with a working network is heard within this time. It delays a cold start of the cluster.
+/// so a live machine with a working network is heard within this time. A longer time would delay the start of a cluster
+/// whose nodes have all rebooted.
 const MIN_LISTEN_TIME: Duration = Duration::from_millis(500);
 
 /// For each node that has rebooted: its previous boot, if that boot sends no heartbeats any more.

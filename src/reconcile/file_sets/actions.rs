@@ -24,7 +24,7 @@ pub(crate) fn files_for_action(
         ActionKind::Start => file_set.roles()[0],
         ActionKind::Promote => Role::Promoted,
         ActionKind::Demote => Role::Unpromoted,
-        // This reload keeps the claim's definition, so its purpose is to load changed files.
+        // This reload does not change the instance's parameters, so its purpose is to load changed files.
         ActionKind::Reload if file_set.on_change.is_in_place() && state.reloads.get(key) == Some(&claim.definition) => {
             claim.role
         }

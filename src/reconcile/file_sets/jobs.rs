@@ -1,4 +1,5 @@
-//! What a job on a file set depends on, and whether its result still counts.
+//! A job checks one file set and updates its files. This module records what a job depends on, and decides whether its
+//! result is still valid.
 
 use crate::context::Context;
 use hafen_files::{FileJobResult, ServiceActivity};
@@ -64,7 +65,8 @@ impl JobInputs {
         let wanted_digest =
             file_set.filter(|file_set| file_set.eligible_nodes.contains_key(cx.node())).map(|file_set| file_set.stamp);
         if wanted_digest.is_none() && claim.is_some() {
-            // The service needs its files for its stop.
+            // The target commit removes the files, but the service still has a claim here and needs them to stop. So do
+            // not remove them yet.
             return None;
         }
         let activity = if file_set.is_some_and(|file_set| is_about_to_stop(cx, id, file_set)) {
@@ -93,7 +95,8 @@ impl FinishedJob {
         if self.has_blocking_claim_ended(cx) {
             return false;
         }
-        // While the service is busy, another job could do no more than this one did.
+        // While the service is starting, stopping or failed, a new job would have to leave its files alone. So keep the
+        // result of this job.
         if current.activity == ServiceActivity::Busy {
             return true;
         }

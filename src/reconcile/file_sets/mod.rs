@@ -47,11 +47,11 @@ const RERENDER_SPREAD: Duration = Duration::from_secs(5);
 /// How long a service must stay up after it has loaded new files before they count as good. Many services start
 /// successfully and exit only when they have read their configuration.
 const TRIAL_DURATION: Duration = Duration::from_secs(3);
-/// While many file sets wait for their first check, their reports are batched for this long. Each log entry makes every
-/// node run the planner again.
+/// While many file sets wait for their first check, their reports are batched for this long. Batching saves log
+/// entries, each of which makes every node run the planner again.
 const REPORT_BATCH_WINDOW: Duration = Duration::from_millis(500);
-/// Reports are batched only while at least this many file sets wait for their first check. Fewer are checked in a
-/// moment.
+/// Reports are batched only while at least this many file sets wait for their first check. A smaller number is checked
+/// so quickly that batching would save little.
 const MIN_FILE_SETS_TO_BATCH: usize = 16;
 /// The maximum length of a note or an error message in the report about a file set.
 const MAX_REPORT_CHARS: usize = 600;
@@ -323,7 +323,8 @@ fn rerender_time(cx: &Context, id: &FileSetId, file_set: &FileSet, first_move_at
     let debounced_until = (cx.now + MOVE_DEBOUNCE).min(first_move_at + MAX_MOVE_DEBOUNCE);
     if id.resource().is_some() {
         let is_running = cx.state.claim_using_files(id, cx.node()).is_some_and(|(_, claim)| claim.is_running());
-        // Render at once if the service does not run here: that disturbs nothing, and its start waits for these files.
+        // If the service does not run here, render its files at once: no running process is disturbed, and a start of
+        // the service would wait for them.
         return if is_running { debounced_until } else { cx.now };
     }
     if file_set.on_change == OnChange::Ignore {

@@ -48,8 +48,9 @@ impl AgreedClock {
     /// Returns a `Tick` command that advances the agreed time by the time since the last tick in this term. Returns
     /// `None` during a recovery.
     pub fn tick(&mut self, cx: &Context, log_progress: &LogProgressTracker) -> Option<Command> {
-        // After `hafen recover`, the log may be outdated. A further tick would imply that the replicas were still in
-        // sync at that time, which such a log cannot know.
+        // After `hafen recover`, the log may lack the newest entries, such as one that marks a replica as out of sync.
+        // Advancing the clock would make the old records about replicas look current, so wait until the recovery is
+        // committed.
         if cx.is_recovering() && !may_set_clock(cx) {
             return None;
         }

@@ -1,8 +1,8 @@
 //! The leader computes the status of each commit and sends it to the forge (such as GitHub).
 //!
-//! Input: the newest state with its outbox (the queue of statuses to send), the verdicts of the plan, the trial of the
-//! target, the time. Output: `NoteStatus` if the target's status has changed, [`Effect::SendCommitStatus`] for one
-//! status at a time, and a command with the result of sending it.
+//! When the status of the target commit changes, the leader proposes `NoteStatus`, which adds the status to the outbox
+//! (the state's queue of statuses to send). The leader sends one status at a time with [`Effect::SendCommitStatus`],
+//! and records the result in the log.
 //!
 //! Invariants:
 //! - only a leader whose `LeaderStart` is applied and that has a quorum sends statuses. A new leader first waits until

@@ -1,6 +1,7 @@
 //! Clears the `Move` and `Ban` overrides of operators as soon as the resource has moved.
 //!
-//! Input: the overrides and claims of the newest state. Output: commands that clear the overrides.
+//! This module compares the overrides with the claims in the newest state, and returns the commands that clear the
+//! fulfilled overrides.
 
 use hafen_model::{NodeId, ResourceId, Role, Spec};
 use hafen_plan as plan;

@@ -238,7 +238,8 @@ fn is_about_to_join(cx: &Context, name: &NodeId) -> bool {
     let Some(node) = cx.state.nodes.get(name) else { return true };
     match node.membership {
         Membership::Joining | Membership::Left => true,
-        // Only a new boot will join. The boot in the state may have been heard a moment ago, just before it died.
+        // The boot that the state records has already joined, so only heartbeats from another boot announce a join. A
+        // recent heartbeat of the recorded boot may be its last one before a crash.
         Membership::Online | Membership::Suspect | Membership::Fenced => {
             let boot = &node.incarnation.boot;
             let is_own_boot = name == cx.node() && *boot == cx.incarnation().boot;

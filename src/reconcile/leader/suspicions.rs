@@ -124,7 +124,7 @@ impl FailureDetector {
 
     /// Whether a node has reported for some time that it hears too few voters. That is enough to suspect it: it has
     /// lost the quorum, and stops services that other nodes could run. One report is not enough, because the first
-    /// report after a network outage describes the past.
+    /// heartbeat after a network outage still lists the voters that the node missed during the outage.
     fn lacks_quorum(&self, observed_node: &ObservedNode<'_>) -> bool {
         let Some(since) = self.without_quorum_since.get(observed_node.name) else { return false };
         let allowed_silence = observed_node.allowed_silence();
@@ -171,8 +171,8 @@ impl FailureDetector {
     fn track_quorum_reports(&mut self, cx: &Context) {
         let max_silence = cx.suspect_after();
         let voters = &cx.leadership.voters;
-        // Ignore voters whose daemon has just started. The other nodes may still report only the previous boot of such
-        // a voter.
+        // Ignore voters whose daemon has just started. The other nodes may not have received a heartbeat from the new
+        // daemon yet, and would report that voter as silent.
         let established_voters: Vec<&NodeId> = voters.iter().filter(|voter| uptime(cx, voter) >= max_silence).collect();
         let previous_entries = std::mem::take(&mut self.without_quorum_since);
         for (name, node) in &cx.state.nodes {
@@ -181,7 +181,8 @@ impl FailureDetector {
             if !cx.contacts.hears(name, max_silence) || missed_count * 2 < voters.len().max(1) {
                 continue;
             }
-            // Ignore the node's report if the remaining voters would have no quorum without that node.
+            // This node says that it hears too few voters. Record that as a reason to suspect it only if the remaining
+            // voters have a quorum without it.
             let other_heard_voters = voters.iter().filter(|voter| *voter != name && cx.hears(voter)).count();
             if cx.is_majority(other_heard_voters) {
                 self.without_quorum_since.insert(name.clone(), previous_entries.get(name).copied().unwrap_or(cx.now));

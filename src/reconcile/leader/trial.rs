@@ -1,8 +1,8 @@
 //! Whether a commit on trial is healthy. Only the leader decides this.
 //!
-//! Input: the newest state, the plan's verdict about every instance, and the time. Output: `TargetRan`, `Confirm`,
-//! `Overdue`, `RollbackRefused`, or nothing yet. The consequence, such as a rollback, happens when the command is
-//! applied (`state::rollout`). So it happens only once, even if the leader changes.
+//! The leader judges the commit by the planner's verdict about every instance. When it has a result, it proposes
+//! `TargetRan`, `Confirm`, `Overdue` or `RollbackRefused`. The consequence, such as a rollback, happens when that
+//! command is applied (`state::rollout`). So the consequence happens only once, even if the leader changes.
 //!
 //! If a maintenance keeps a commit from taking effect, the commit is neither confirmed nor rolled back. Its trial
 //! waits.

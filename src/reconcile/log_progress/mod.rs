@@ -1,8 +1,8 @@
 //! Which nodes keep up with the log. Heartbeats alone do not show that, because the log comes over TCP.
 //!
-//! Input: what the heartbeats say about each node ([`ProgressSnapshot`]), and this node's own log. Output: which nodes
-//! have fallen behind, since when and why ([`Lag`]). A node that lags for too long counts as lost, and the leader
-//! suspects it.
+//! This module compares the progress that each node reports in its heartbeats ([`ProgressSnapshot`]) with the progress
+//! of the others. It finds out which nodes have fallen behind, since when and why ([`Lag`]). A node that lags for too
+//! long counts as lost, and the leader suspects it.
 //!
 //! A node is compared with what more than half of the voters had applied some time ago. So a follower does not lag if
 //! the log is idle, or if it is only a moment behind. Nothing is counted while no majority follows one leader: then the
@@ -258,7 +258,7 @@ impl LogProgressTracker {
         }
         let proposals_stalled_since = match self.recent_undelivered_proposals(cx.now) {
             Some(undelivered) if undelivered.last_at > undelivered.first_at => Some(undelivered.first_at),
-            // A single failed proposal that was not repeated says nothing about the present.
+            // A single failed proposal does not show that the leader is still unreachable.
             Some(_) | None => None,
         };
         Some(LocalLogProgress {
@@ -364,7 +364,7 @@ impl LogProgressTracker {
         let applied_indexes = cx.leadership.voters.iter().map(|voter| self.applied_index(cx, voter));
         let Some(majority_index) = reached_by_majority(applied_indexes) else { return catch_up_goals };
         for name in cx.state.nodes.keys().filter(|name| self.is_heard_or_self(cx, name)) {
-            // A node that reports nothing has applied nothing.
+            // If a node's heartbeats carry no log progress, assume that it has applied no entries.
             let applied = self.applied_index(cx, name).unwrap_or(0);
             if let Some(goal) = self.catch_up_goals.get(name)
                 && applied < goal.index
@@ -407,8 +407,8 @@ impl LogProgressTracker {
     fn lags(&self, cx: &Context, name: &NodeId) -> Vec<(LagCause, Duration)> {
         let mut lags = Vec::new();
         let Some(majority_follows_since) = self.majority_follows_since else { return lags };
-        // When a node is heard again after a gap, its first reports are about the time of the gap. So count only from
-        // when it is heard again.
+        // When a node is heard again after a gap, the lag that it reports includes that gap. So count the lag only from
+        // when the node is heard again.
         let Some(&heard_since) = self.heard_since.get(name) else { return lags };
         let earliest_lag_start = majority_follows_since.max(heard_since);
         let progress = self.progress_of(cx, name).unwrap_or_default();
@@ -492,7 +492,7 @@ fn format_rough_duration(ms: u64) -> String {
         seconds @ 0..120 => format!("{seconds} s"),
         seconds @ 120..7_200 => format!("{} min", seconds / 60),
         seconds @ 7_200..172_800 => format!("{} h", seconds / 3_600),
-        // Round to whole days, so that a few missing seconds do not cost a day.
+        // Round to whole days, so that a duration just short of three days is not shown as two days.
         seconds => format!("{} days", (seconds + 43_200) / 86_400),
     }
 }

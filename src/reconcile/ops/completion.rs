@@ -57,7 +57,8 @@ impl ClaimOps {
         } else if self.retry_later(cx, file_sets, &finished_op, out) {
             return None;
         } else if op.kind == ActionKind::Start && self.exec_retries.was_start_executed(key, op.epoch) {
-            // An earlier start under this claim did run, so the instance must be stopped.
+            // The agent could not be executed this time, but an earlier start under this claim did run. The instance
+            // may be partly started, so it must be stopped.
             self.queue_report(&finished_op, cx.advance_phase_command(key, op.epoch, Phase::Stopping));
             return None;
         }
@@ -115,8 +116,9 @@ impl ClaimOps {
         }
         if op.kind == ActionKind::Monitor {
             self.monitors.postpone(key, self.exec_retries.next_due().unwrap_or(cx.now), cx.now);
-            // The cluster waits for this monitor of the primary. Report now that it could not be run, because the
-            // primary may still be taking writes.
+            // The cluster needs the result of this monitor before it can decide about the clone's replicas. So report
+            // at once that the monitor could not be run, instead of retrying silently: the primary may still be taking
+            // writes.
             if finished_op.is_awaited_monitor(cx) {
                 self.queue_report(finished_op, finished_op.report_command(cx));
             }
@@ -204,7 +206,8 @@ impl FinishedOp<'_> {
         UncommittedOp { key: self.key.clone(), claim: self.claim.clone(), succeeded }
     }
 
-    /// Whether the cluster waits for this monitor, so that its result must be reported even if it is a success.
+    /// Whether the cluster needs the result of this monitor, even if it is a success. That is so after a maintenance,
+    /// and on a primary while it is unclear whether a replica is in sync.
     fn is_awaited_monitor(&self, cx: &Context) -> bool {
         let awaited_since = [cx.state.oldest_sync_doubt(&self.key), cx.state.awaited_monitor(&self.key)];
         awaited_since.into_iter().flatten().any(|since| since <= self.op.began_index)

@@ -1,7 +1,7 @@
 //! Retries of operations whose agent could not be executed at all. They are retried until their time-out has passed.
 //!
-//! Input: results with [`hafen_model::ExecStatus::NotRun`]. Output: since when an operation cannot be run, and until
-//! when its instance waits for the next try.
+//! This module records each result with [`hafen_model::ExecStatus::NotRun`]. It tracks since when the agent could not
+//! be executed, and when the next try is due.
 
 use crate::context::Context;
 use crate::problems::LocalProblem;

@@ -241,7 +241,8 @@ impl ClaimOps {
             cx.state.definitions.get(&claim.definition)
         };
         let Some(definition) = definition else { return };
-        // A command that changes this claim is under way. Wait for its outcome.
+        // This node has proposed a command that changes this claim. Run no agent until the log has accepted or refused
+        // that command.
         if out.proposals.is_claim_pending(key) && !planted(Planted::ActsAfterRelease) {
             return;
         }
@@ -268,8 +269,8 @@ impl ClaimOps {
     }
 
     /// Releases a claim that a failure has blocked, after a probe has found its instance stopped. The release is
-    /// proposed until the log accepts or refuses it. Meanwhile nothing else runs under the claim, even if the block is
-    /// lifted.
+    /// proposed until the log accepts or refuses it. Meanwhile nothing else runs under the claim, even if an operator's
+    /// cleanup unblocks the claim.
     pub fn release(&mut self, cx: &Context, key: &ClaimKey, claim: &Claim, out: &mut Output) {
         self.report_without_agent(cx, key, claim, ActionKind::Stop, release_command(cx, key, claim));
         self.propose_reports(out);

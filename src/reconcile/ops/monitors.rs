@@ -85,7 +85,7 @@ impl Monitors {
     }
 
     /// Pauses the monitors of failed instances, and drops the monitors of instances that are not running. Otherwise
-    /// their overdue schedules would keep waking this node up.
+    /// these monitors would stay overdue, and their timers would wake the daemon's loop again and again.
     pub fn pause_or_drop_inactive(&mut self, cx: &Context) {
         self.schedules.retain(|key, schedule| {
             let Some(claim) = cx.state.claims.get(key) else { return false };

@@ -37,9 +37,9 @@ impl ClaimOps {
             if self.is_busy(key) || guards.isolation.has_stopped(key) {
                 continue;
             }
-            // A service that was stopped without a quorum still looks running in the log. So start and promote nothing
-            // until that stop is committed. Also wait while this node is behind the log: it may not know yet which
-            // services have stopped on other nodes.
+            // A service that was stopped without a quorum still looks running in the log. A start or promotion could
+            // wrongly rely on that service, so both wait until the stop is committed. Also wait while this node is
+            // behind the log: it may not know yet which services have stopped on other nodes.
             if matches!(step.kind, StepKind::Start | StepKind::Promote)
                 && (has_uncommitted_stops || !guards.log_progress.is_up_to_date(cx))
             {

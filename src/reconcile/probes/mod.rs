@@ -164,7 +164,8 @@ impl ProbeTracker {
                     }
                 }
             }
-            // While an operation on this resource is under way here, a probe proves nothing.
+            // Do not probe during another operation on this resource: that operation may change what the probe has
+            // seen.
             if free_slots == 0
                 || !ops.is_instance_idle(key)
                 || file_sets.must_wait_for_files(cx, &StepKind::Probe, resource)

@@ -1,10 +1,10 @@
-//! Repeated probes. They let a service recover without a cleanup by an operator, and they find a missing agent before
-//! a failover needs it.
+//! Repeated probes. They let a service recover without a cleanup by an operator, and they detect a missing agent before
+//! a failover needs that agent.
 //!
-//! Input: probe results and claims of this node that keep a service from running: an agent or unit that is not
-//! installed, or a failed stop that blocks the claim. Output: probes with growing pauses, and a report or a release
-//! when a probe shows a change. A node also probes the services that run elsewhere and that it may have to take over;
-//! it reports only a missing agent or unit.
+//! Two things keep a service from running until somebody repairs them: an agent or unit that is not installed, and a
+//! failed stop that blocks the claim. In both cases the node probes the service again, with growing pauses. When a
+//! probe shows the repair, the node reports the new result or releases the claim. A node also probes the services that
+//! run elsewhere and that it may have to take over. For these it reports only a missing agent or unit.
 //!
 //! Invariants:
 //! - this module never starts or stops anything, and no start waits for it;

@@ -9,14 +9,13 @@
 //! nothing is plugged into. Such a device would prove a node off that still runs. A reading of "off" counts as wrong
 //! only if the same boot answers a heartbeat that was sent after the reading.
 //!
-//! Input: the devices of the target, the time, heartbeats. Output: [`Effect::CheckDevice`], and a command when the
-//! verdict about a device changes. Only this node knows when it last checked a device: to share that, every check would
-//! need an entry in the log.
+//! Each check is an [`Effect::CheckDevice`]. The node proposes a command only when its verdict about a device changes.
+//! The time of the last check is not shared with other nodes, because every check would then need an entry in the log.
 //!
 //! Invariants:
 //! - only a few checks run at a time;
 //! - no check runs while a fencing attempt uses the device, because many controllers accept only one session;
-//! - a boot that may not act checks nothing.
+//! - a node checks nothing before it has joined, or after its boot was fenced.
 
 use crate::Effect;
 use crate::context::Context;
@@ -167,7 +166,8 @@ impl DeviceChecks {
                 schedule.unconfirmed_off = Some(UnconfirmedOff { check, nonce: None })
             }
             PowerReading::Off => schedule.record_off_reading(cx, check),
-            // The fault that silenced the node may have hit its device too. A fencing attempt will show that.
+            // The fault that silenced the node may have hit its fencing device too. Record no verdict: the fencing
+            // attempt that follows will show whether the device works.
             PowerReading::Failed(_) if check.is_early => {}
             PowerReading::Failed(reason) => schedule.record_verdict(cx, check, DeviceVerdict::Unusable(reason)),
         }
@@ -380,8 +380,8 @@ impl DeviceSchedule {
         result.boot.as_ref() == online_boot(state, target) && result.answer.verdict == DeviceVerdict::Usable
     }
 
-    /// Whether the device has reported "on" for every online node, and none of its nodes is suspect or joining. The
-    /// device could be wrong about just such a node.
+    /// Whether the device has reported "on" for every online node, and none of its nodes is suspect or joining. For a
+    /// suspect or joining node, nobody can verify the device's answer.
     fn reads_all_on(&self, state: &State) -> bool {
         let mut has_online_target = false;
         for target in &self.targets {
@@ -404,7 +404,8 @@ impl DeviceSchedule {
         self.results.insert(check.target, PowerCheckResult { boot: check.boot, answer });
     }
 
-    /// Records a reading of "off" for a node that may really be off. A distrusted device stays distrusted.
+    /// Records a reading of "off" for a node that may really be off. If the device has earlier reported "off" for this
+    /// node while it was running, that verdict stays.
     fn record_off_reading(&mut self, cx: &Context, check: PowerCheck) {
         if let Some(previous) = self.results.get(&check.target).cloned()
             && matches!(previous.answer.verdict, DeviceVerdict::Distrusted(_))
@@ -425,7 +426,7 @@ impl DeviceSchedule {
         let check = unconfirmed_off.check.clone();
         let Some(boot) = &check.boot else { return false };
         if online_boot(&cx.state, &check.target) != Some(boot) {
-            // The node was off, or is about to be.
+            // The checked boot is no longer online, so the reading of "off" may have been true.
             self.record_off_reading(cx, check);
         } else if cx.contacts.has_echoed(&check.target, boot, nonce) {
             let reason = format!("it reads off, but {} is running: what it says proves no node off", check.target);

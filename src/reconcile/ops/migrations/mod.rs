@@ -1,11 +1,11 @@
 //! This node's part in live migrations: when it sends an instance, and to which node.
 //!
-//! Input: the steps `MigrateTo` and `MigrateFrom` that are ready. Output: a command that updates the claims on the
-//! source node and the target node, then the agent's `migrate_to`. Receiving an instance is a normal operation (`ops`).
-//! It begins when the log says that the source has sent the instance.
+//! When the planned step `MigrateTo` is ready, the source node proposes a command that updates the claims of the source
+//! and the destination node. Then it runs the agent's `migrate_to`. The destination node runs `migrate_from` as a
+//! normal operation (`ops`), once the log says that the source has sent the instance.
 //!
-//! After a failed migration, the source is probed first, then the target. The target's agent is asked to stop the
-//! instance only if a probe finds it there.
+//! After a failed migration, the source node is probed first, then the destination node. The instance is stopped on the
+//! destination node only if a probe finds it there.
 //!
 //! Deliberately absent: which instances migrate (`plan`), and what follows from a failed migration
 //! (`state::migration`).
@@ -119,8 +119,8 @@ pub(super) fn needs_probe_before_stop(cx: &Context, key: &ClaimKey, claim: &Clai
 /// that node, because another boot would have no claim on the instance.
 fn is_target_ready(cx: &Context, target: &NodeId, claim: &Claim, log_progress: &LogProgressTracker) -> bool {
     let Some(node) = cx.state.nodes.get(target) else { return false };
-    // The destination node must have applied its new claim. Otherwise it would not stop the instance if it lost the
-    // quorum.
+    // The destination node must have applied the log entry with its new claim. A node without a quorum stops only the
+    // instances whose claims it knows, so it would otherwise leave this instance running.
     if claim.phase == Phase::MigratingTo
         && !log_progress.has_applied(cx, target, claim.changed_at)
         && !planted(Planted::MovesBeforeClaimIsRead)
