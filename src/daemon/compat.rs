@@ -1,4 +1,4 @@
-//! Error responses between nodes that are plain text, but that the receiving node must parse.
+//! Writes and parses the plain-text error responses that tell a node that it is no longer a member of the cluster.
 //!
 //! Released versions recognize these responses by their first words. So those words never change, and only this module
 //! writes and parses the responses.

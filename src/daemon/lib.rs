@@ -1,14 +1,16 @@
-//! The daemon: one program on every node, which connects the pure core to the network, the disk and the agents.
+//! The daemon: one program on every node, which connects the reconciler (`reconcile::Node`, which does no I/O) to the
+//! network, the disk and the agents.
 //!
-//! It makes no decisions. `reconcile::Node` decides; the daemon performs its effects and returns the results as events.
+//! The daemon makes no decisions. It performs the side effects that the reconciler requests, and passes the results
+//! back as events.
 //!
 //! Invariants: the log's lock allows only one daemon per data directory. No agent runs until the operations that an
 //! earlier daemon left unfinished are cleaned up. If no listener can be opened, or a port is taken, the start fails
 //! with the reason.
 //!
-//! Modules: `run` starts the daemon and drives the core, `serve` answers requests, `deploy` turns a commit into the
-//! target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
-//! `compat` the sentences that other versions parse, and `permissions` protects the data directory.
+//! Modules: `run` starts the daemon and drives the reconciler, `serve` answers requests, `deploy` turns a commit into
+//! the target, and `membership` creates, joins and recovers a cluster. `shared` has the state that all of them use,
+//! `compat` has the error messages that other versions of hafen parse, and `permissions` protects the data directory.
 
 mod compat;
 mod deploy;

@@ -1,5 +1,6 @@
-//! Restricts the data directory to its owner. The log and the repository hold all parameters, and whoever can open the
-//! lock of the log can keep the daemon from starting.
+//! Restricts the data directory to its owner. Other users must not read the Raft log or the git repository, because
+//! they contain the parameters of all resources. A user who can open the log's lock file could also lock it, which
+//! would keep the daemon from starting.
 
 use crate::DaemonError;
 use std::fs::{self, Permissions};

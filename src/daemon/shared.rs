@@ -1,4 +1,4 @@
-//! The state that all tasks of the daemon share: the log, the repository, the published results of the core, and
+//! The state that all tasks of the daemon share: the log, the repository, the status that the reconciler publishes, and
 //! caches.
 
 use crate::membership::setup::LocalNodeConfig;
@@ -102,7 +102,8 @@ impl Daemon {
     pub fn shutdown_token(&self) -> &CancellationToken {
         &self.parts.shutdown
     }
-    /// Allows one push at a time on this node. The log decides between pushes on two nodes.
+    /// Allows one push at a time on this node. If two nodes receive pushes at the same time, the Raft log accepts the
+    /// first and refuses the second.
     pub fn push_lock(&self) -> &tokio::sync::Mutex<()> {
         &self.push_lock
     }
@@ -151,7 +152,7 @@ impl Daemon {
         }
     }
     /// Loads the metadata of the fence agents in advance, because a fence agent in Python takes half a second to print
-    /// it.
+    /// its metadata.
     pub async fn prefetch_fence_agent_metadata(&self) {
         let state = self.log().state();
         let Some(spec) = state.spec() else { return };

@@ -1,10 +1,10 @@
 //! Simulated clusters: they test the guarantees of hafen against faults that rarely happen in reality.
 //!
-//! Input: a seed. Output: the trace of the run, and the [`Invariant`] that was broken, if any. The same seed gives the
-//! same trace on every machine. The simulation contains the real `State`, `plan::assign`, `plan::order`,
-//! `reconcile::Node` and table of heartbeats. It simulates time, network, log, disks, machines, agents and fencing
-//! devices. The simulated world knows which service truly runs where; only the checkers see that. After the faults, the
-//! cluster must reach the state that its plan wants, and then do nothing.
+//! A run takes a random seed. It returns a trace of what happened, and the [`Invariant`] that was broken, if any. The
+//! same seed gives the same trace on every machine. The simulation contains the real `State`, `plan::assign`,
+//! `plan::order`, `reconcile::Node` and table of heartbeats. It simulates time, network, log, disks, machines, agents
+//! and fencing devices. The simulated world knows which service truly runs where; only the checkers see that. After the
+//! faults, the cluster must reach the state that its plan wants, and then do nothing.
 //!
 //! Modules:
 //! - `schedule` creates a cluster and its faults from a seed. `build` creates small specs.

@@ -1,7 +1,8 @@
-//! Deliberate errors in the code, and the checkers that must find them. They prove that the checkers work.
+//! Lists the bugs that can be injected into hafen's code, and the checkers that must detect each of them. This tests
+//! the checkers.
 //!
-//! Only with the cargo feature `mutants`. The search for each error uses the same seeds; without the error, all of them
-//! pass.
+//! The module needs the cargo feature `mutants`. Each bug is tested with the same seeds, all of which pass without an
+//! injected bug.
 
 use super::{Invariant, Schedule, run};
 use Invariant as I;

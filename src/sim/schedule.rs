@@ -107,8 +107,8 @@ impl Schedule {
         let spec = random_cluster(&names[..host_count], &mut cluster_rng);
         let has_early_faults = rng.one_in(EARLY_FAULTS_ONE_IN);
         let mut feature_levels = BTreeMap::new();
-        // If the first member had a newer version than the others, they could not join. So all versions are the same
-        // while a cluster starts.
+        // Start all nodes with the same old version. A first member with a newer version would raise the cluster's
+        // feature level, and the older nodes could then not join.
         if cluster_rng.one_in(10) && !has_early_faults {
             let feature_level = if cluster_id.is_multiple_of(2) { 1 } else { 3 };
             feature_levels = names[..host_count].iter().map(|name| ((*name).into(), feature_level)).collect();
@@ -120,7 +120,8 @@ impl Schedule {
             at_ms += MAX_FAULT_GAP_MS;
         }
         if feature_levels.is_empty() && rng.one_in(CLOSED_PORT_ONE_IN) {
-            // Add no other fault, so that every effect comes from this one.
+            // Add no other fault, because the check that a node with a blocked port becomes suspect runs only if this
+            // is the only fault.
             let fault = Fault::TcpBlocked { host: rng.index_below(host_count), duration_ms: rng.range(40_000, 60_000) };
             return Self {
                 seed,
@@ -468,7 +469,8 @@ fn hanging_stop_without_lease(
     rng: &mut Rng,
 ) -> Vec<PlannedFault> {
     let duration_ms = rng.range(18_000, 24_000);
-    // The last acknowledgements of the leader arrive late.
+    // Slow the links too, so that the leader's last heartbeat acknowledgements, which extend the node's watchdog lease,
+    // arrive late.
     let slow_links = Fault::SlowLinks { host, extra_delay_ms: rng.range(2_500, 5_000), duration_ms: 9_000 };
     let mut faults = vec![
         PlannedFault::new(at_ms + 50, agent_fault(host, resource, ActionKind::Stop, Behavior::Hangs)),

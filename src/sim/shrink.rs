@@ -1,4 +1,4 @@
-//! Finds a smaller set of faults that breaks the same invariant, so that a person can understand it.
+//! Finds a smaller set of faults that breaks the same invariant, so that a person can understand the failure.
 
 use super::check::Invariant;
 use super::schedule::Schedule;

@@ -1,7 +1,7 @@
 //! Checks manifests or a revision as a push would, without changing anything.
 //!
-//! Input → output: files, or a revision of the local repository → the diagnostics, the plan, and the [`PushRefusal`] if
-//! there is one.
+//! The checks take manifest files, or a revision of the local repository. They return the diagnostics and the plan, and
+//! a [`PushRefusal`] if the push would be refused.
 
 use super::compare::diff_with_target;
 use super::git::{GitError, run_git};
@@ -170,19 +170,21 @@ async fn check_promises(mut loaded: Loaded) -> Loaded {
         whatif::check_promises(&mut loaded, &whatif::run_sequentially);
         loaded
     });
-    // The task fails only if it panics. The default value has no spec, so the push is then refused.
+    // The task fails only if it panics. The default `Loaded` then looks like invalid manifests, so the push is refused.
     task.await.unwrap_or_default()
 }
 
-/// Refuses a push if its plan is no longer the plan that the user approved with `-o plan=ID`. The log checks again that
-/// the target is unchanged when it applies `SetTarget`. It does not check the other inputs of the plan again.
+/// Refuses a push if its plan is no longer the plan that the user approved with `-o plan=ID`. The inputs of the plan
+/// may still change after this check. Only a change of the target commit is caught later, when the log applies
+/// `SetTarget`.
 fn plan_mismatch(spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let agreed_plan = options.plan?;
     let changed_input = agreed_plan.first_changed_input(&plan_id(spec, state))?;
     Some(PushRefusal::PlanChanged { agreed_plan: Box::new(agreed_plan), changed_input })
 }
 
-/// Runs the planner's checks of a new target, except those that the options waive.
+/// Returns a refusal if the planner forbids `spec` as the new target, for example because too many services would stop.
+/// Push options such as `-o allow-removals` switch individual checks off.
 fn target_refusal(daemon: &Daemon, spec: &Spec, state: &State, options: &PushOptions) -> Option<PushRefusal> {
     let waived = WaivedChecks {
         removals: options.allow_removals,

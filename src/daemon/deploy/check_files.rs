@@ -1,7 +1,9 @@
-//! Asks the nodes to render and check the changed files of a push before it is accepted. They write nothing.
+//! Asks the nodes to render and check the changed files of a push before it is accepted. The nodes install no files
+//! during this check.
 //!
-//! The check runs commands that the pushed manifests define. Therefore it comes after all other checks, and never runs
-//! for a mere preview such as `hafen plan`.
+//! The check runs commands that the pushed manifests define. Only an authorized push may run commands on the nodes. So
+//! this check comes after all others, including the signature check, and never runs for a mere preview such as
+//! `hafen plan`.
 
 use crate::shared::Daemon;
 use futures_util::future::join_all;
@@ -27,7 +29,8 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) struct TryFilesRequest {
     /// The file sets to check.
     sets: Arc<FileSets>,
-    /// The nodes on which the services will run, because templates may refer to them.
+    /// The nodes on which each service will run. Rendering needs this, because a template may contain the node of a
+    /// service.
     places: Arc<ServicePlacements>,
 }
 

@@ -1,4 +1,5 @@
-//! Reports the status of a commit to a forge: performs `Effect::SendCommitStatus` and returns the result.
+//! Reports the status of a commit to a forge (a git hosting service such as GitHub). This performs
+//! `Effect::SendCommitStatus`.
 //!
 //! Invariants: a report always ends within the timeouts of the crate `forge`. The token is read for every report, so a
 //! new token takes effect at once. No error message contains the token. The cluster never waits for a report.
@@ -11,7 +12,7 @@ use std::time::Duration;
 
 /// The timeout of one status report, from reading the token to the last byte of the forge's response. A new leader
 /// waits longer than this before its first report (see `reconcile::outbox`), so a report of the previous leader cannot
-/// arrive after it.
+/// arrive later and overwrite the newer status.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(25);
 
 /// Sends the status of a commit to the forge (the git hosting service). Returns the result, and the delay that the

@@ -1,7 +1,7 @@
 //! Compares manifests with the target.
 //!
-//! Input → output: files → all documents and fields that differ from the target's. This node's repository provides the
-//! target's files. Before the first push every document counts as added.
+//! The comparison takes manifest files, and returns all documents and fields that differ from the target commit. It
+//! reads the target's files from this node's repository. Before the first push every document counts as added.
 
 use super::git::{GitError, run_git};
 use crate::shared::Daemon;

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
-/// The timeout of a DNS lookup, during which fencing waits. A host name that is not resolved in time is compared as a
-/// string.
+/// The timeout of a DNS lookup. It is short, because fencing waits for the lookup. A host name that is not resolved in
+/// time is compared as a string.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Finds the fencing devices that are configured for different nodes but switch the same machine. Returns an

@@ -1,8 +1,8 @@
 //! Turns a file that was edited in the web console into a commit, and pushes that commit as a user would.
 //!
 //! The commit is pushed to `source.url` if the cluster follows a remote repository, and otherwise to the cluster
-//! itself. If it needs a signature, or if the forge refuses it, it is only offered as a patch or a branch. hafen never
-//! signs.
+//! itself. If the commit needs a signature, or if the remote repository refuses it, the user gets the commit as a patch
+//! or on a separate branch. hafen never signs commits.
 
 use super::check::{check_revision, signature_refusal};
 use super::check_files::check_on_all_nodes;
@@ -66,7 +66,8 @@ pub(crate) async fn apply_edit(daemon: &Daemon, request: EditRequest, caller: Ca
     let Some(spec) = checked_manifests.spec else { return Ok(edit_outcome(view, refusal)) };
     view.needs_signature = signature_refusal(daemon.repo(), &state, &revision, &spec).await?.is_some();
     if view.needs_signature {
-        // Ignore the refusal for now. The commit is checked again when the user pushes it with a signature.
+        // This unsigned commit is only offered to the user and not pushed, so drop the refusal. All checks run again
+        // when the user signs and pushes the commit.
         refusal = None;
     }
     if request.plan.is_none() || refusal.is_some() {

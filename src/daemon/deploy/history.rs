@@ -1,10 +1,10 @@
-//! The commits that the cluster followed and their signatures, for `hafen history` and `status`.
+//! Lists the commits that the cluster has followed, with their signatures, for `hafen history` and `hafen status`.
 //!
-//! Input → output: this node's repository and the rules of the target → commits with their signatures. Every node
-//! checks the signatures itself. The log does not contain them.
+//! The commits come from this node's repository. Every node verifies their signatures itself, against the signature
+//! rules of the target, because the Raft log does not contain the results.
 //!
-//! Invariants: `status` only shows signatures that were already checked, and never waits for a program. A checked
-//! signature is remembered until the rules change.
+//! Invariants: `hafen status` shows only signatures that were already verified, so it never waits for a verification.
+//! The result of a verification is cached until the signature rules change.
 
 use super::check::{signature_rules, target_revision};
 use super::git::run_git;

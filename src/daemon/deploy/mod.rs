@@ -1,4 +1,5 @@
-//! From a commit to the target: pushes, fetches, edits in the console, and the git repository of this node.
+//! Makes new commits the cluster's target, whether they are pushed, fetched or created in the web console. Also
+//! maintains this node's git repository.
 
 pub(crate) mod check;
 pub(crate) mod check_files;

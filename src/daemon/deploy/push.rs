@@ -2,7 +2,7 @@
 //!
 //! The whole commit is accepted or refused. It is proposed to the log only after a quorum of voters has stored its git
 //! objects. If the outcome of the proposal is unknown, the daemon waits briefly for the commit to become the target
-//! before it reports that.
+//! before it tells the user that the outcome is unknown.
 
 use super::check::{CheckedRevision, check_revision, target_revision};
 use super::check_files::check_on_all_nodes;
@@ -112,7 +112,8 @@ async fn push_checked(
     }
     let state = daemon.log().state();
     let parent = target_revision(&state);
-    // After an automatic rollback, `main` still names the newer revision.
+    // The tip of `main` can differ from the target: after an automatic rollback, `main` still points to the commit that
+    // was rolled back.
     let tip = state.git_tip().cloned();
     if parent.as_ref() == Some(&revision) && tip == parent {
         return Ok(PushOutcome::Accepted);
@@ -167,8 +168,8 @@ async fn write_spec_to_log(daemon: &Daemon, mut spec: Spec) -> Result<Digest, Pu
     let total = chunks.len() as u32;
     for (chunk_index, bytes) in (0..).zip(chunks) {
         let command = Command::SpecChunk { digest, number: chunk_index, total, bytes };
-        // Chunks have no effect until a `SetTarget` follows. So the push can be reported as refused even if the outcome
-        // for this chunk is unknown.
+        // A chunk of the spec has no effect until a `SetTarget` command follows, and none is sent after an error. So it
+        // is safe to report the push as refused, even if this chunk was committed after all.
         let applied = daemon.log().propose(vec![command]).await.map_err(PushRefusal::UploadFailed)?;
         if let Some(Err(refusal)) = applied.answers.into_iter().next() {
             return Err(PushRefusal::Command(refusal));
@@ -205,7 +206,8 @@ async fn wait_until_target(daemon: &Daemon, revision: &Revision) -> bool {
     tokio::time::timeout(UNANSWERED_PROPOSAL_WAIT, becomes_target).await.is_ok_and(|result| result.is_ok())
 }
 
-/// Moves `main` at once, so that the pusher's git shows the new tip. `sync` would do the same a little later.
+/// Moves the local branch `main` to the new commit at once, so that the pushing user's git shows the new tip. Otherwise
+/// the background task in the module `sync` would move it a little later.
 async fn advance_main_branch(daemon: &Daemon, revision: Revision) {
     if let Err(GitError::Source(error)) = run_git(daemon.repo(), move |repo| repo.set_main(&revision)).await {
         tracing::warn!(%error, "main could not be moved yet");

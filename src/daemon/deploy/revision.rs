@@ -1,8 +1,8 @@
 //! Reads the manifests of a revision: those below the configured path, and the bases that their overlays use.
 //!
-//! Input → output: a repository, a revision, a directory → files with paths from the root of the repository. Bases may
-//! be anywhere in the same revision. A base outside the repository has no files, and `manifest::load` reports it at the
-//! line that names it.
+//! An overlay modifies the manifests in another directory, which is called its base. That directory may be anywhere in
+//! the same revision. A base outside the repository is read as empty, and `manifest::load` later reports an error at
+//! the line that refers to it. All returned paths are relative to the root of the repository.
 
 use hafen_manifest::{self as manifest, SourceFile, SourceTree};
 use hafen_model::Revision;

@@ -1,8 +1,8 @@
 //! Follows `source.url`: fetches new commits and makes them the target.
 //!
-//! Only the leader fetches. It does so at the configured interval, after a hint, and at once if the URL is a local path
-//! that has changed. It pushes a new commit under the same rules as a person's push. A hint comes from a webhook, or
-//! from another node that noticed a change, and only starts a fetch.
+//! Only the leader fetches. It does so at the configured interval, on request, and at once if the URL is a local path
+//! that has changed. A fetched commit must pass the same checks as a commit that a user pushes. A request to fetch (a
+//! hint) comes from a webhook, or from another node that noticed a change. It carries no data and only starts a fetch.
 //!
 //! Invariants: if the source cannot be read, or a commit is refused, the target stays as it is, and every node's
 //! `status` shows the reason. A refused commit is not tried again until there is a new commit or a new target. The
@@ -34,8 +34,8 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(60);
 const MIN_FETCH_INTERVAL: Duration = Duration::from_secs(1);
 /// A source that cannot be read is tried again after this time, or after its interval if that is shorter.
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
-/// The timeout for sending a fetch request or a status message to another node. After the next fetch, the status
-/// message is sent again.
+/// The timeout for sending a fetch request or a status message to another node. A lost status message does no harm,
+/// because it is sent again after the next fetch.
 const PEER_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The state of polling the remote git repository (`source.url`). It is reset when the `source` settings change.
@@ -50,7 +50,8 @@ struct SourceFollower {
     unreadable_since: Option<jiff::Timestamp>,
 }
 
-/// A fetched commit that was refused. It is not tried again until the cluster's `main` moves away from `tip`.
+/// A fetched commit that was refused. `tip` is the commit at which the cluster's `main` was at that time. The refused
+/// commit is tried again only after `main` has changed.
 struct RejectedRevision {
     revision: Revision,
     tip: Option<Revision>,

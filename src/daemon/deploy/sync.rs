@@ -1,8 +1,8 @@
 //! Keeps the git repository of this node up to date with the log.
 //!
-//! The log determines the revision of `main`: it is the target, or the newest commit if the cluster returned from it.
-//! This node's repository is a cache of that revision and its history. A node that was off gets missing objects from
-//! the others. No running service depends on them.
+//! The log determines the revision of `main`: it is the target, or after a rollback the commit that was rolled back.
+//! This node's repository is a cache of that revision and its history. A node that was off downloads the missing git
+//! objects from the other nodes. No running service depends on these objects.
 
 use super::git::{GitError, run_git};
 use crate::shared::Daemon;
@@ -19,8 +19,8 @@ use tokio::sync::watch;
 
 /// The pause between two attempts to fetch missing git objects from other nodes.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
-/// The timeout of one request for a git packfile. If the other node needs longer to build the packfile, it finishes it
-/// anyway, and a later request receives it.
+/// The timeout of one request for a git packfile. If building the packfile takes longer, the other node continues to
+/// build it, so that a later request can download it.
 const PACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Why a voter has not stored a revision, or why a peer has not delivered one.

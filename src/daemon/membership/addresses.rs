@@ -1,8 +1,8 @@
 //! Handles changes of IP addresses: those on which this node listens, and those at which it contacts the other nodes.
 //!
 //! Git names the addresses of each node. When they change, the node learns it from the committed target. It listens on
-//! the new addresses as soon as its machine has them; until then `status` says what it waits for. The others try the
-//! old and the new addresses meanwhile (`members::peer_addresses`).
+//! the new addresses as soon as its machine has them; until then `hafen status` shows which addresses are missing. The
+//! other nodes try the old and the new addresses meanwhile (`members::peer_addresses`).
 //!
 //! If all machines get new addresses before git has them, no node reaches another, and nothing can be committed. The
 //! operator then runs `hafen renumber` on each stopped node to give it the new addresses. These override the addresses

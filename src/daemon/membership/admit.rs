@@ -1,11 +1,13 @@
-//! Admits a machine that joins with a token, also under the name of a machine that is gone.
+//! Admits a machine that joins the cluster with a token. The machine may reuse the node name of a machine that is gone.
 //!
 //! The name may already belong to a dead machine, or to a machine whose join was interrupted. The new machine has an
-//! empty disk, and a Raft voter must never forget what it acknowledged. So the old member is removed from the log
-//! first. The order is: `Vacate`, the leader removes the member, `Admit`. An interrupted request can be repeated.
+//! empty disk, and a Raft voter must never forget what it acknowledged. The new machine therefore cannot continue as
+//! the old Raft member. First a `Vacate` command frees the name, then the leader removes the old member, and finally an
+//! `Admit` command adds the new machine. An interrupted request can be repeated.
 //!
 //! Invariants: a machine gets the name of an earlier machine only if the earlier one has left, is proven off or never
-//! came online. The new machine gets a higher machine number, so the cluster refuses the old one if it returns.
+//! came online. The new machine gets a higher machine number (the index of the log entry that admits it), so the
+//! cluster refuses the old one if it returns.
 
 use crate::shared::Daemon;
 use hafen_api::operate::fencing;

@@ -72,8 +72,8 @@ fn with_previous_addresses(
 pub(crate) fn may_reuse_token(state: &State, token: &StoredToken, node: &NodeId) -> bool {
     let has_joined = state.nodes.get(node).is_some_and(|member| match member.membership {
         Membership::Joining | Membership::Online => true,
-        // The record may belong to an earlier installation of the same machine. For example, a node that `hafen
-        // recover` has excluded joins again under its old name.
+        // This membership may belong to an earlier installation of the same machine. For example, a node that
+        // `hafen recover` has excluded joins again under its old name.
         Membership::Suspect | Membership::Fenced | Membership::Left => false,
     });
     token.used_by.as_ref() == Some(node) && !has_joined

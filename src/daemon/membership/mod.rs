@@ -1,4 +1,5 @@
-//! Who belongs to the cluster: creating it, joining it, new addresses, and recovery after a lost quorum.
+//! Manages the members of the cluster: creates a cluster, joins nodes to it, changes their addresses, and recovers
+//! after a lost quorum.
 
 pub(crate) mod addresses;
 pub(crate) mod admit;

@@ -1,14 +1,14 @@
 //! Lets a node continue alone after the cluster has lost its quorum. `hafen recover` runs while the daemon is stopped.
-//! It stores the operator's statement of which nodes are off, and starts a new generation of the log. At its next
-//! start, the daemon commits the statement.
+//! It stores the operator's statement of which nodes are off, and increments the generation of the Raft log, a counter
+//! of such recoveries. At its next start, the daemon commits the statement.
 //!
 //! Order: first the log and its snapshot are checked, and left unchanged if the daemon could not start with them. Then
 //! the statement is written to disk. Then the log is changed in one transaction. When this node leads, the statement is
-//! committed as evidence. After a power cut in between, either nothing was done, and a statement for a generation that
-//! does not exist is ignored; or everything is there, and the daemon continues.
+//! committed as evidence. A power cut between these steps is safe. If the log was not changed yet, the statement names
+//! a generation that does not exist, and is ignored. Otherwise the daemon continues the recovery.
 //!
-//! Invariants: nothing is committed while a node that was stated to be off is still heard. Until the commit, no node is
-//! admitted to the log again, and this node starts and promotes nothing.
+//! Invariants: the statement is not committed while heartbeats arrive from a node that it declares off. Until the
+//! commit, no node is admitted to the log again, and this node starts and promotes nothing.
 
 use super::setup::{LocalNodeConfig, log_identity};
 use crate::DaemonError;
@@ -145,9 +145,9 @@ fn has_recent_heartbeat(state: &State, contacts: &HeartbeatContacts, name: &Node
     contact.is_some_and(|boot| contacts.as_of.saturating_sub(boot.last_heard) < REQUIRED_SILENCE)
 }
 
-/// Shows in `hafen status` when a peer reports that a `hafen recover` has excluded this node. Only reports for the
-/// current generation of this node's log are shown. The log itself handles a newer generation, and a peer with an older
-/// generation is the one that was excluded.
+/// Shows in `hafen status` when a peer reports that a `hafen recover` has excluded this node. Each report has a
+/// generation, a counter of recoveries. It is shown only if that equals the generation of this node's log. If it is
+/// newer, the log halts and reports the exclusion itself. If it is older, the peer is the excluded node.
 pub(crate) async fn report_left_behind(daemon: Arc<Daemon>, mut notices: watch::Receiver<Option<LeftBehindNotice>>) {
     while notices.changed().await.is_ok() {
         let notice = notices.borrow_and_update().clone();

@@ -1,4 +1,5 @@
-//! Handles the case that this node may no longer use its Raft log, and reports from other nodes in that situation.
+//! Takes this node out of service when it may no longer use its Raft log. Also receives the reports of other nodes to
+//! which that has happened.
 //!
 //! `reconcile::Node` stops the services. There are two cases. If the node's disk was restored to an older state, the
 //! node reports this to the others, which fence it, and its daemon exits with the reason. If `hafen recover` has
@@ -23,11 +24,11 @@ const RETIRED_CONDITION: &str = "out";
 /// How long after its start a daemon waits before it reports unresponsive nodes. If all nodes respond, the start takes
 /// less time.
 const STARTUP_GRACE: Duration = Duration::from_millis(500);
-/// The interval at which a node that is no longer a member repeats its actions. For example, it reports its restored
-/// disk again, because a new leader may have missed the last report.
+/// The retry interval of a node that is no longer a member. For example, the node reports again that its disk was
+/// restored to an older state, because a new leader may have missed the last report.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(2);
-/// How long an exiting daemon tries to report its restored disk to the other nodes. If that fails, the next daemon
-/// reports it.
+/// How long an exiting daemon tries to tell the other nodes that its disk was restored to an older state. If that
+/// fails, the next daemon reports it.
 const FINAL_NOTICE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Waits until the Raft log halts, and returns the error that must end the daemon. If the log halts because this node

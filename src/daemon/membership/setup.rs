@@ -172,8 +172,8 @@ async fn request_join(
 const ARCHIVE_PREFIX: &str = "left-";
 
 /// Moves the node's data into an archive subdirectory, and returns its path. The machine can then join again, which it
-/// must not do with its old log. The records of rendered files are not moved: they describe files on this machine, and
-/// hold the originals that `adopt` has replaced.
+/// must not do with its old log. The directory that tracks rendered configuration files is not moved. Those files stay
+/// on this machine, and the directory holds backups of the original files that they have replaced.
 pub(crate) fn archive_data_dir(data_dir: &Path, wall_ms: u64) -> Result<PathBuf, DaemonError> {
     let archive_dir = data_dir.join(format!("{ARCHIVE_PREFIX}{wall_ms}"));
     std::fs::create_dir(&archive_dir).map_err(DaemonError::file(&archive_dir))?;

@@ -1,7 +1,7 @@
 //! Warns when the disk with the data directory is nearly full.
 //!
-//! A full disk stops the log until the daemon is started again (`log`). So operators must know while there is still
-//! time. Every half minute the node checks its disk, and shows a problem as a condition in its own `status`.
+//! On a full disk the Raft log halts until the daemon is restarted, so operators need a warning before that happens.
+//! The node checks its disk every 30 seconds, and shows the warning in its own `hafen status`.
 
 use crate::shared::Daemon;
 use std::path::Path;

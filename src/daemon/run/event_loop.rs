@@ -40,8 +40,8 @@ pub(crate) struct CoreStatus {
     /// Whether this node has had no leader, or has led without a majority, for longer than an election takes. The
     /// leader that Raft reports is then out of date.
     pub is_leaderless: bool,
-    /// Since when this node has received nothing new from the Raft log, as time since boot. `None` while the log works
-    /// normally.
+    /// The time (measured since boot) from which on this node has received nothing new from the Raft log. `None` while
+    /// the log works normally.
     pub log_silent_since: Option<Duration>,
     /// Phase changes of local instances, such as a completed stop, that could not be committed to the log yet.
     pub uncommitted: BTreeMap<ClaimKey, UncommittedPhase>,

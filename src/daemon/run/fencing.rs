@@ -1,8 +1,9 @@
 //! Carries out one fencing attempt. It switches off every device of a fencing level, and then verifies that all of them
 //! read "off". For a reboot, it switches the devices on again after the result of the attempt is committed.
 //!
-//! [`switch_off`] → a [`FenceOutcome`]. It is `Off` only if every `off` succeeded and every device read off after the
-//! last `off`. A time-out of one device or of the whole attempt is a failure. Nothing is kept between attempts.
+//! [`switch_off`] returns a [`FenceOutcome`]. The outcome is `Off` only if every `off` command succeeded, and every
+//! device reported "off" after the last of these commands. A time-out of one device or of the whole attempt is a
+//! failure. Nothing is kept between attempts.
 
 use hafen_agent::{AgentRunner, FenceAgentAction, FenceAgentRequest, FenceReading, FenceReport};
 use hafen_model::{DeviceId, FencingDevice, NodeId, duration};

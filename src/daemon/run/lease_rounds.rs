@@ -3,7 +3,8 @@
 //! leadership is confirmed after the heartbeat arrived.
 //!
 //! This is needed only if some node is fenced by its watchdog. The order of the steps is essential: first read the
-//! heartbeats, then the time, then ask the majority.
+//! heartbeats, then the time, and only then ask the majority. This ensures that the confirmation is newer than every
+//! heartbeat that it covers.
 
 use super::transport::PeerTransport;
 use hafen_log::RaftLog;

@@ -36,8 +36,8 @@ use transport::{LeftBehindNotice, PeerTransport};
 /// How many notifications about exited service processes may be queued for the event loop. The sender waits while the
 /// queue is full.
 const MAX_QUEUED_EXITS: usize = 256;
-/// How long to wait for the reconciler to exit after SIGTERM or SIGINT. Its own timeouts are shorter, so this one
-/// applies only if it hangs.
+/// How long to wait for the reconciler to exit after SIGTERM or SIGINT. The reconciler's own timeouts are shorter, so
+/// this timeout expires only if the reconciler hangs.
 const RESTART_TIMEOUT: Duration = Duration::from_secs(8);
 /// How long open requests and tasks may continue when the daemon shuts down.
 const SHUTDOWN_GRACE: Duration = Duration::from_millis(300);
@@ -139,7 +139,8 @@ async fn start_log(
 ) -> Result<RaftLog<PeerTransport>, DaemonError> {
     let generation = log::read_generation(data_dir)?.unwrap_or(node_config.generation);
     // The machine number is the index of the log entry that admitted this machine. After `hafen recover` the log may be
-    // shorter, so the index is valid only if the generation is unchanged.
+    // shorter and lack that entry. So use the index only if no recovery has happened since, that is, if the log's
+    // generation is unchanged.
     let joined_at = LogIndex(if generation == node_config.generation { node_config.machine } else { 0 });
     let config = log::LogConfig { joined_at, ..log::LogConfig::DEFAULT };
     Ok(RaftLog::start(config, data_dir, log_identity(identity, generation), transport).await?)

@@ -1,4 +1,4 @@
-//! Sends the log's requests to peers, over all their links.
+//! Sends the Raft log's requests to other nodes, using any of the network links to each node.
 
 use crate::compat::Exclusion;
 use hafen_log::{RpcKind, Transport, TransportError};

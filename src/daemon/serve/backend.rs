@@ -1,5 +1,5 @@
-//! Implements the backend traits of the API with the log, the published results of the core and the git repository.
-//! Tokens and joins are in [`auth`](super::auth).
+//! Implements the backend traits of the API with the Raft log, the status that the reconciler publishes, and the git
+//! repository. Tokens and joins are in [`auth`](super::auth).
 
 use super::{outputs, shims};
 use crate::deploy::git::GitError;
@@ -78,8 +78,8 @@ impl ClusterBackend for Daemon {
 
     fn leadership(&self) -> Leadership {
         let mut leadership = self.log().leadership();
-        // Raft may still report a leader that this node can no longer reach. It may also report this node as the leader
-        // after all followers are gone.
+        // Hide the leader if Raft's information is outdated. Raft may still name a leader that this node can no longer
+        // reach, or name this node after all its followers are gone.
         if self.is_isolated() || self.parts.core_status.borrow().is_leaderless {
             leadership.leader = None;
         }

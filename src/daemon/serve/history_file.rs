@@ -1,4 +1,5 @@
-//! Stores this node's [`History`] in `DATA_DIR/past.jsonl`: the id of the cluster, and then one delta per line.
+//! Stores this node's [`History`] in `DATA_DIR/past.jsonl`: the id of the cluster, and then one record of changes (a
+//! delta) per line.
 //!
 //! The file is only informational. So it is written without fsync, a damaged line is skipped, and the whole file is
 //! rewritten after a write error.

@@ -139,7 +139,7 @@ pub(crate) async fn remote_output(
     let response = daemon.peers().get(node, &path, REQUEST_TIMEOUT).await;
     let response =
         response.map_err(|error| ApiError::new(ErrorCode::TimedOut, format!("{node} could not be asked: {error}")))?;
-    // On the wire, an error is only its message.
+    // The other node sends an error as a plain message, without an error code.
     let result: Result<OutputView, String> = serde_json::from_slice(&response).map_err(ApiError::internal)?;
     result.map_err(|message| ApiError::new(ErrorCode::NoSuchObject, message))
 }

@@ -102,8 +102,8 @@ async fn handle_raft_rpc(
     };
     match daemon.log().handle(kind, body).await {
         Ok(response) => response.into_response(),
-        // The sender belongs to this cluster, but its log has another generation. So a `hafen recover` has excluded the
-        // node with the older generation.
+        // The sender belongs to this cluster, but its log has another generation. The generation counts `hafen recover`
+        // runs, so one of the two nodes has missed a recovery and is excluded.
         Err(RaftRequestError::ForeignCluster) if generation > 0 => left_behind_response(generation),
         Err(RaftRequestError::LeftBehind { generation }) => {
             (StatusCode::SERVICE_UNAVAILABLE, compat::short_left_behind_body(generation)).into_response()

@@ -209,7 +209,8 @@ async fn set_attribute(
         AttributeLifetime::Forever => None,
     };
     if boot.as_ref().is_some_and(|boot| node.fenced_boots.contains(boot)) {
-        // The attribute would last only until the node reboots, and the node's boot has already been fenced.
+        // The attribute would last only until the node reboots, but this boot was fenced and is therefore over. So
+        // there is nothing to store.
         return Ok(());
     }
 

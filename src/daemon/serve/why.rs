@@ -1,8 +1,8 @@
 //! Implements `hafen why`: explains a placement or an event, and finds the commits that last changed the manifest lines
 //! involved.
 //!
-//! Input → output: a resource, or the index of an event → the answer of `api::report`, and for each line
-//! in it the commit that last changed the line.
+//! A request names a resource, or the log index of an event. `api::report` builds the explanation, and this module adds
+//! the commit that last changed each manifest line that the explanation cites.
 //!
 //! Invariants: no part of this runs on the threads of the event loop. The node answers one question at a time, each
 //! within a limited time that is shorter than the client's time-out. If the commit of a line is not found in time, the
@@ -128,7 +128,7 @@ fn referenced_locations(view: &WhyView) -> BTreeSet<String> {
     locations
 }
 
-/// The manifest location and the revision that one link of a cause chain refers to.
+/// The manifest location and the commit that one step in the explanation of an event refers to.
 fn link_locations(link: &ChainLink) -> impl Iterator<Item = String> {
     link.rule.iter().map(|rule| rule.at.clone()).chain(link.revision.clone())
 }

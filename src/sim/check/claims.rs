@@ -1,5 +1,5 @@
-//! Checks that every action has a claim that allows it, and that no new claim exceeds a limit, belongs to a fenced
-//! boot, or reuses an epoch.
+//! Checks that every agent action has a claim that allows it. Also checks that no new claim exceeds the instance limit,
+//! belongs to a fenced boot, or reuses the epoch (the unique number) of an earlier claim.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;

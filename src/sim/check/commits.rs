@@ -42,7 +42,8 @@ impl Sim {
     fn check_automatic_rollback(&mut self, before: &State) {
         let Some((spec, last_good)) = before.spec().zip(before.last_good_spec()) else { return };
         let remaining_services = service_ids_of(last_good);
-        // The leader cannot know of a service that was still starting when it decided.
+        // Count only services that ran before the leader decided on the rollback, because the leader could not take
+        // later starts into account.
         let since_ms =
             crate::world::START_WALL_MS + self.checker.entry_written_at.saturating_sub(MAX_DECISION_DELAY_MS);
         let mut stopped_resources = BTreeSet::new();

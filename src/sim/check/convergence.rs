@@ -102,7 +102,7 @@ impl Sim {
     }
 
     /// Describes a claim that remains although its resource was removed from git and its service is gone. A node must
-    /// release such a claim even if it is blocked.
+    /// release such a claim even if a failure has blocked the instance.
     fn leftover_claim(&self, spec: &Spec, state: &State) -> Option<String> {
         for (key, claim) in &state.claims {
             let resource = &key.instance.resource;

@@ -37,8 +37,8 @@ impl Sim {
     /// is a promotion. Services for which the cluster is not responsible are left out.
     fn competing_hosts(&self, action: &CheckedAction<'_>) -> Vec<usize> {
         let mut hosts = Vec::new();
-        // If the acting host was wrongly reported as off, it continues until it learns that. This is the fault of the
-        // device, not of the cluster.
+        // If a fencing device wrongly reported the acting host as off, the host keeps running actions until it learns
+        // that it was fenced. The cluster cannot prevent that, so report no conflict.
         if self.hosts[action.host].is_exempt() {
             return hosts;
         }
@@ -67,8 +67,8 @@ impl Sim {
     }
 
     /// Whether the checker must ignore a service on a host, because the cluster cannot know about it. Either its agent
-    /// reported a false state, or an admin started it by hand after the host's daemon had probed. The daemon's probe
-    /// counts only if the daemon joined before the claim for `action` was granted.
+    /// reported a false state, or an admin started it by hand after the host's daemon had probed. A daemon probes when
+    /// it joins the cluster. So its probe counts only if it joined before the claim for `action` was granted.
     fn is_service_exempt(&self, action: &CheckedAction<'_>, host: usize, service: &RunningService) -> bool {
         let mut probed_at = 0;
         if let Some(daemon) = &self.hosts[host].daemon

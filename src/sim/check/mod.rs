@@ -44,7 +44,8 @@ pub enum Invariant {
     Claims,
     /// All evidence is true: a service whose claim has ended does not run, and a boot that was proven off is off.
     Evidence,
-    /// No action runs under a claim while its release is in progress.
+    /// After a node has proposed to release a claim, it runs no agent action under that claim until it knows the
+    /// outcome.
     Release,
     /// A service starts after the services that it needs, and stops before them.
     Order,
@@ -115,13 +116,13 @@ impl std::error::Error for Violation {}
 /// What the checkers remember between checks.
 #[derive(Debug, Clone, Default)]
 pub struct InvariantChecker {
-    /// All epochs that were ever granted.
+    /// The epochs (unique numbers) of all claims that were ever granted.
     pub(super) granted_epochs: BTreeSet<Epoch>,
     /// The claim releases that nodes have proposed and may still be waiting for, by host and claim.
     pending_releases: BTreeMap<(usize, ClaimKey), PendingRelease>,
     release_proposals: BTreeMap<(usize, ProposalId), Vec<ClaimKey>>,
-    /// The services, by host, that died unexpectedly. The order checks allow for the fact that the cluster cannot know
-    /// this yet.
+    /// The services, by host, that died unexpectedly. The check of the start order treats them as running, because the
+    /// cluster may not have noticed their death yet.
     pub(super) died_services: BTreeSet<(usize, ServiceId)>,
     /// The nodes that have received a pre-operation notification at any time, by resource and operation.
     pub(super) notified_nodes: BTreeMap<(ResourceId, ActionKind), BTreeSet<NodeId>>,
@@ -291,8 +292,8 @@ impl Sim {
             ActionKind::Start => {
                 self.check_start_limit(&action);
                 self.check_start_order(&action);
-                // A clone's restart is recorded at its promotion instead, because dependent services wait for the
-                // promotion.
+                // For a clone, tell the checker about the restart only at the promotion. Dependent services need the
+                // promoted replica, so until then the service must still count as having died.
                 if request.definition.clone.is_none() {
                     self.checker.record_restart(&action.service_id());
                 }

@@ -24,8 +24,8 @@ impl Sim {
         let Some((notice_id, notice)) = action.local_state.notice_of(kind, &action.key) else { return };
         let is_stop_or_demote = matches!(kind, ActionKind::Stop | ActionKind::Demote);
         if notice.stage == NoticeStage::Before && is_stop_or_demote {
-            // The stop was proposed before the notification began, and was committed late. This is allowed, because the
-            // log never refuses a step that ends a claim.
+            // The stop was proposed before the notification began, and was committed late. It may run without waiting
+            // for the notification, because the log never refuses a stop or a demotion.
             return;
         }
         if notice.stage == NoticeStage::Before {

@@ -1,4 +1,5 @@
-//! Checks nodes without a quorum: they begin nothing new, and stop in time the services that need a quorum.
+//! Checks that a node without a quorum promotes, migrates and reloads nothing, and that it stops the services that need
+//! a quorum before a deadline.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;
@@ -50,8 +51,8 @@ impl Sim {
                 continue;
             }
             let machine = &self.hosts[host];
-            // Skip the check if a service on this host may keep running without a quorum. The other services may then
-            // keep running too, because it may depend on them.
+            // Skip the check if a service on this host may keep running without a quorum. That service may depend on
+            // the host's other services, so they may keep running too.
             if machine.services.values().any(|service| service.definition.resource.quorum_loss != QuorumLoss::Stop)
                 || self.has_claim_surviving_quorum_loss(host)
             {

@@ -1,4 +1,5 @@
-//! Checks that a node which has proposed a release runs nothing under that claim until it knows the outcome.
+//! Checks that a node which has proposed to release a claim runs no agent action under that claim until it knows
+//! whether the release was committed.
 
 use super::{CheckedAction, Invariant};
 use crate::world::Sim;

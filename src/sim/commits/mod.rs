@@ -1,5 +1,6 @@
-//! Clusters whose manifests keep changing: commits that rename, regroup, remove and revert, alone and combined, during
-//! maintenances and with the automatic rollback. `pg` is a replicated database, and `shop` a group.
+//! Simulates clusters whose manifests keep changing. Commits rename, regroup and remove resources, or revert earlier
+//! commits. They also happen during maintenance and together with automatic rollbacks. In these clusters, `pg` is a
+//! replicated database, and `shop` is a group.
 
 #[cfg(test)]
 mod tests;
@@ -372,8 +373,8 @@ impl Sim {
         }
     }
 
-    /// Resets the spec to the current target if the log would refuse its renames. This happens when several commits
-    /// were each valid, but one of them got lost.
+    /// Resets the spec to the current target if the log would refuse its renames. A rename can be valid after the
+    /// previous commit but invalid against the current target, if that previous commit never reached the cluster.
     pub fn drop_refused_commits(&mut self) {
         let state = Arc::clone(self.newest_state());
         if let Some(spec) = state.spec()

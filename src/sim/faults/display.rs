@@ -1,4 +1,4 @@
-//! How the trace describes a fault.
+//! Formats faults as text for the trace of a simulation run.
 
 use super::{FOREVER_MS, Fault};
 use hafen_state::{OverrideKind, OverrideScope};

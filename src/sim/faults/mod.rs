@@ -232,7 +232,7 @@ pub enum Fault {
     },
 }
 
-/// The duration of a fault without an end, ms. Longer than any script.
+/// The duration in ms that is used for a fault that never ends. It is longer than any script runs.
 pub const FOREVER_MS: u64 = 100_000_000;
 
 impl Fault {
@@ -434,8 +434,8 @@ impl Sim {
                     self.push();
                 }
             }
-            // Skip this fault below `SECTIONS_LEVEL`. Older versions keep applying the clone limit that was valid when
-            // the replicas got their claims.
+            // Skip this fault while the cluster's feature level is below `SECTIONS_LEVEL`. Such older versions keep the
+            // replica limit from the time of each claim, so the additional replica would never start.
             Fault::HigherCloneMaxPushed if self.newest_state().feature_level < SECTIONS_LEVEL => {}
             Fault::HigherCloneMaxPushed => {
                 for max in self.spec.clones.values_mut().filter_map(|clone| clone.max.as_mut()) {

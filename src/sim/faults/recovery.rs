@@ -190,7 +190,8 @@ impl Sim {
         for delay in [6_000, 20_000, 45_000, 70_000, 95_000] {
             self.enqueue(delay, SimEvent::ApplyRecovery(RecoveryStep::Cleanup));
             self.enqueue(delay + 10, SimEvent::ApplyRecovery(RecoveryStep::ClearAllOverrides));
-            // An earlier push that was still in progress may have replaced this content, so push again.
+            // An earlier push that was still in progress may have overwritten the newest spec as the target, so push
+            // again.
             self.enqueue(delay + 20, SimEvent::PushPendingSpec);
         }
     }

@@ -1,4 +1,5 @@
-//! The services with files of a simulated cluster, and the faults that concern them.
+//! Adds services with rendered configuration files to a simulated cluster, and generates faults that affect those
+//! files.
 //!
 //! There are three file sets. `dir` belongs to a promotable clone with two replicas. `site` belongs to a single service
 //! that reloads on changes. `hosts` is installed on every node, and contains the name of the node with the primary of
@@ -144,7 +145,8 @@ pub fn random_file_faults(host_count: usize, (from, to): (u64, u64), rng: &mut R
         faults.push(PlannedFault { at_ms: at, fault });
     }
     if rng.one_in(TWO_FAILOVERS_ONE_IN) {
-        // The new primary is lost before the previous one has caught up with it.
+        // Cut the power of the primary twice in quick succession, so that the new primary is lost before the old one
+        // has caught up as its replica.
         let first_at = rng.range(from, to);
         let second_at = first_at + rng.range(1_500, 5_000);
         for at in [first_at, second_at] {

@@ -119,8 +119,8 @@ impl GuestHost for TaskReplay<'_> {
     }
 
     fn sleep(&self, time: Duration) -> GuestResult {
-        // Sleep for at least 150 ms. Nothing in the simulation changes faster, and every wake-up is costly, because it
-        // replays all earlier calls of the task.
+        // Sleep for at least 150 ms. Nothing in the simulation changes faster, and every wake-up is costly, because the
+        // task's code then runs again from its beginning.
         self.sleep((time.as_millis() as u64).max(150))
     }
 

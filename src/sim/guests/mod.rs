@@ -1,7 +1,8 @@
 //! A guest in the simulated world. The real `guest::Work` runs on simulated hosts.
 //!
-//! `tasks` runs it step by step, `hosts` answers its calls, `libvirt` and `drbd` model the measured behaviour of those
-//! programs, and `schedule` has the cluster and its faults. This file has the state of a host, and the checks.
+//! The module `tasks` runs that code step by step, and `hosts` answers its calls. `libvirt` and `drbd` imitate the
+//! observed behaviour of the real programs. `schedule` generates the cluster and its faults. This file has the state of
+//! a host, and the checks.
 
 mod drbd;
 mod hosts;

@@ -1,4 +1,4 @@
-//! Sentences that let time pass, describe faults, or change the simulated world.
+//! Runs the script lines that let time pass, inject faults, or change the simulated world.
 
 use super::{BaselineCounters, ScriptError, ScriptRunner, find_host, operator, parse_seconds_as_ms};
 use crate::faults::{FOREVER_MS, Fault};

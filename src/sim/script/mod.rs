@@ -3,7 +3,8 @@
 //!
 //! A script begins with a comment that says what it shows. Each line is a sentence: about the cluster (`setup`), about
 //! a fault (`actions`), about what an operator does (`operator`), or about what must be true (`expect`). The indented
-//! lines are the trace of the run. `UPDATE_EXPECT=1` rewrites them; read them before you commit them.
+//! lines are the trace of the run. `UPDATE_EXPECT=1` rewrites these lines in the script files; review the changes
+//! before you commit them.
 //!
 //! ```text
 //! # a lost node is fenced before its service starts elsewhere

@@ -1,4 +1,4 @@
-//! Sentences that describe what an operator does.
+//! Parses the script lines that describe what an operator does.
 
 use super::{ScriptError, find_host, parse_seconds_as_ms};
 use crate::world::Sim;

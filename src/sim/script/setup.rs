@@ -1,4 +1,4 @@
-//! Sentences that describe the cluster: nodes, resources, placement and order.
+//! Parses the script lines that describe the cluster: nodes, resources, placement and order.
 
 use super::{ScriptError, parse_number, parse_seconds_as_ms};
 use crate::build::SimSpecBuilder;

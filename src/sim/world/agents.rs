@@ -336,7 +336,8 @@ impl Sim {
                 services.remove(&service_id);
                 let node = self.hosts[host].name.clone();
                 let key = ClaimKey { instance: action.request.instance.clone(), node };
-                // If this stop is not committed, the other nodes cannot know of it.
+                // Tell the checker about the stop only if the log has recorded it. Otherwise the other nodes cannot
+                // know that the service is down.
                 if self.newest_state().claims.get(&key).is_some_and(|claim| claim.phase == Phase::Stopping) {
                     self.checker.record_stop(host, &service_id);
                 }
@@ -423,8 +424,8 @@ impl Sim {
         let Some(peer) = self.reachable_migration_target(host, action) else { return };
         let Some(service) = self.hosts[host].services.remove(&service_id) else { return };
         let service_at_destination = self.hosts[peer].services.get(&service_id);
-        // If a device reported this host as off although it runs, the host still completes its actions. That is the
-        // fault of the device.
+        // If a device reported this host as off although it runs, the host still completes its actions. The cluster
+        // cannot prevent that, so it is no violation.
         let is_host_exempt = self.hosts[host].is_exempt();
         if !is_host_exempt
             && service_at_destination.is_some_and(|service_at_destination| !service_at_destination.is_outside_control())

@@ -2,8 +2,8 @@
 //! of its memory and disk, and the hosts that were left out when an operator ran `hafen recover` on another node.
 //!
 //! The log sends nothing to such a host and asks it nothing. Once the host reaches a member, its daemon gets
-//! `NodeEvent::Retired`. For a machine that went back in time, the leader gets `NodeEvent::DiskReverted`. Until then, the
-//! checkers ignore what the host runs.
+//! `NodeEvent::Retired`. For a machine that was restored from a snapshot, the leader gets `NodeEvent::DiskReverted`.
+//! Until then, the checkers ignore what the host runs.
 
 use super::machines::SimHost;
 use super::{Sim, SimEvent};

@@ -1,5 +1,5 @@
-//! The simulated forge, to which the cluster reports the status of commits. It is outside the cluster, and the leader
-//! sends the reports.
+//! The simulated forge (a git hosting service), to which the cluster reports the status of commits. It is outside the
+//! cluster, and the leader sends the reports.
 
 use super::{Sim, SimEvent};
 use hafen_model::{CommitState, CommitStatus, Revision, StatusDelivery};

@@ -5,7 +5,7 @@
 //! get lost, or may be committed much later with the next leader. Answers may never arrive. This is not Raft: it
 //! simulates the result of elections, but not their messages.
 //!
-//! Invariant, checked by `check::acknowledged_len`: committed entries are never lost, whoever leads next.
+//! Invariant, checked in `check::acknowledged`: committed entries are never lost, whoever leads next.
 
 use super::{Sim, SimEvent, TraceLevel};
 use hafen_model::LogIndex;
@@ -224,7 +224,8 @@ impl Sim {
         if is_synced {
             log.synced_len[host] = log.synced_len[host].max(entry_count);
         }
-        // The machine may have been restored from a snapshot after it sent this acknowledgement.
+        // A host with an outdated disk may vote again once it has caught up. An excluded host may not: it may have sent
+        // this acknowledgement before it was restored from a snapshot.
         if log.has_old_disk[host] && log.acked_len[host] >= log.committed_len && self.hosts[host].exclusion.is_none() {
             log.has_old_disk[host] = false;
         }

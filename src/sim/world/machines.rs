@@ -61,7 +61,8 @@ pub struct SimHost {
     pub extra_delay_ms: u64,
     /// The offset of this host's wall clock from the true time, in ms.
     pub clock_offset_ms: i64,
-    /// The largest value that `clock_offset_ms` ever had: other nodes may have read the clock at that time.
+    /// The largest value that `clock_offset_ms` ever had. The clock check needs it, because other nodes may have
+    /// received this host's time while the offset was that large.
     pub max_clock_offset_ms: i64,
     /// The drift of this host's monotonic clock, in parts per million.
     drift_ppm: i64,
@@ -384,7 +385,7 @@ impl Sim {
         }
     }
 
-    /// The log passes its newest applied state to the daemon.
+    /// Passes to a daemon the newest committed cluster state whose log entries its host has received.
     pub fn deliver_state(&mut self, host: usize, daemon_id: u64) {
         let newest_index = (self.states.len() - 1).min(self.log.acked_len[host]);
         let is_reached = self.is_reached_by_leader(host);

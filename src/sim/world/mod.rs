@@ -34,8 +34,8 @@ use std::sync::Arc;
 
 /// The wall-clock time at the start of a simulation, in ms.
 pub const START_WALL_MS: u64 = 1_000_000_000;
-/// The interval of heartbeats, in ms. A longer interval makes the simulation faster, but a daemon would then conclude
-/// from the gaps that it had stalled itself.
+/// The interval of heartbeats, in ms. A longer interval makes the simulation faster, but a daemon would then mistake
+/// the long pauses for a stall of its own process.
 pub const HEARTBEAT_INTERVAL_MS: u64 = 400;
 /// The time within which the cluster must reach its final state after the last fault, in ms. It is long, because
 /// fencing may be held back for a while and recorded failures must expire.
@@ -249,7 +249,8 @@ pub struct Sim {
     pub forge: SimForge,
     pub guests: super::guests::SharedGuestState,
     pub databases: replication::SimDatabases,
-    /// The changing manifests of the module `commits`. `None` until the first [`Fault::Commit`].
+    /// The manifests that simulated commits modify (see the module `commits`). `None` until the first
+    /// [`Fault::Commit`].
     pub manifests: Option<super::commits::SimManifests>,
     /// The spec that the simulated git repository holds. The next push sends it to the cluster.
     pub spec: Spec,
@@ -301,8 +302,8 @@ struct StablePeriod {
 }
 
 impl Sim {
-    /// Creates a cluster, switches it on, and pushes its first commit. No fault happens yet. All schedules of the same
-    /// cluster use the same random numbers here.
+    /// Creates a cluster, switches it on, and pushes its first commit. No fault happens yet. The random numbers depend
+    /// only on the cluster id, so all schedules of the same cluster start up identically.
     pub fn new(schedule: &Schedule) -> Self {
         let mut rng = Rng::new(schedule.cluster_id ^ 0x5EED);
         let mut initial_state = State { feature_level: 1, ..State::default() };

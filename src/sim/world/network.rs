@@ -187,7 +187,8 @@ impl Sim {
                 continue;
             }
             // Record the heartbeat only if it comes from the boot that the table regards as the peer's current one. The
-            // table prefers a boot that has heard this host, because the heartbeats of any other boot may be replayed.
+            // table prefers a boot whose heartbeats confirm that it hears this host, because heartbeats without that
+            // confirmation may be replays of old packets.
             let peer = daemon.heartbeat_table.contacts().peers.get(&beat.from);
             if peer.and_then(|peer| peer.current_boot()).is_some_and(|boot| boot.incarnation == beat.incarnation) {
                 let from = self.host_index(&beat.from);

@@ -12,7 +12,8 @@ use hafen_state::{Command, Membership, STRICT_LEVEL};
 use std::collections::BTreeMap;
 
 /// The maximum period of writes that a failover may lose, in ms (see docs/safety.md). With the settings of a schedule,
-/// it consists of a check interval of 3 s, two runs of `promoteIf`, and two monitors of the primary, at 3 s each.
+/// it is the sum of five periods of 3 s: one interval between `promoteIf` checks, two runs of `promoteIf`, and two
+/// monitors of the primary.
 const LOSS_WINDOW_MS: u64 = 15_000;
 /// The maximum period of writes that a failover may lose if the promoted replica's node was suspect, in ms. It is
 /// short, because the cluster marks such a replica as out of sync at once.
@@ -197,7 +198,7 @@ impl Sim {
         }
     }
 
-    /// The hosts that took the last write of each service.
+    /// For each replicated service, the host whose primary accepted the most recent write.
     pub fn last_writers(&self) -> Vec<usize> {
         self.databases.0.values().filter_map(|database| database.last_writer).collect()
     }

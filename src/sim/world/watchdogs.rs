@@ -3,7 +3,7 @@
 //!
 //! A watchdog is hardware, so it fires even while its machine is suspended. It fires when nobody has petted it for its
 //! timeout, or for up to twice that time, because some watchdogs count in two stages. The process that holds the device
-//! pets it until a time that the daemon's core has set, and never longer. If the daemon is killed, the watchdog stays
+//! pets it until a time that the reconciler has set, and never longer. If the daemon is killed, the watchdog stays
 //! armed.
 
 use super::{Sim, SimEvent};
