@@ -45,7 +45,7 @@ pub struct CommentArgs {
     /// The forge (code hosting service) that has the merge request
     #[arg(long, value_enum, value_name = "NAME")]
     provider: Option<ProviderName>,
-    /// The base URL of the forge, such as https://git.example.com
+    /// The base URL of the forge, such as `https://git.example.com`
     #[arg(long)]
     url: Option<String>,
     /// The repository: OWNER/REPOSITORY; for GitLab a path or a number
