@@ -8,7 +8,8 @@
 //! if it was given a log progress to send, which happens as soon as every member can read version 3.
 //!
 //! Invariants: a datagram is never longer than [`MAX_DATAGRAM_BYTES`], so it is never fragmented; no part of a payload
-//! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier beats.
+//! is decoded before its HMAC is verified. [`super::contacts`] detects replays, because it knows the earlier
+//! heartbeats.
 
 use hafen_model::{BootId, Incarnation, NodeId};
 use ring::hmac;
@@ -178,8 +179,8 @@ impl HeartbeatCodec {
         (bytes, entries_written)
     }
 
-    /// Signs any payload and decodes it. For `fuzzing`, which cannot guess a signature. The length of the payload
-    /// selects the version: even is 3, odd is 2.
+    /// Signs any payload and decodes it. This lets fuzz tests reach the decoder, because they cannot guess a valid
+    /// signature. A payload of even length is decoded as datagram version 3, and one of odd length as version 2.
     #[doc(hidden)]
     pub fn decode_signed(&self, payload: &[u8]) -> Result<Heartbeat, HeartbeatRefusal> {
         let version = if payload.len().is_multiple_of(2) { VERSION_WITH_PROGRESS } else { VERSION_WITHOUT_PROGRESS };

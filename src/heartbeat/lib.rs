@@ -3,7 +3,7 @@
 //! The crate turns datagrams and their arrival times into [`contacts::HeartbeatContacts`]. The daemon and the simulator
 //! both use it.
 //!
-//! Deliberately absent: sockets and clocks (`net` has them), and decisions about suspicion.
+//! The crate has no sockets and no clocks (they are in `net`), and it does not decide whether a node is suspect.
 
 pub mod contacts;
 pub mod datagram;

@@ -1,19 +1,19 @@
 //! A starting voter checks that its disk has lost nothing, and takes part in Raft only after that.
 //!
-//! At every start the node asks all other members for its floor: the minimum that its disk must contain (see `floors`).
-//! The answers also show whether `hafen recover` has continued the cluster without this node. Until the check ends, the
-//! node sends and answers no vote or append request, does not stand for election, and accepts no proposal. That holds
-//! even if openraft believes that this node leads. The check ends when all members have answered, or when a majority
-//! (this node included) has answered and the others have timed out (`admission_round`). It needs no leader and no log,
-//! so a whole cluster can start at once.
+//! At every start the node asks all other members how much of the log it has acknowledged before. Its disk must contain
+//! at least that much. This position is called its floor (see `floors`). The answers also show whether `hafen recover`
+//! has continued the cluster without this node. Until the check ends, the node sends and answers no vote or append
+//! request, does not stand for election, and accepts no proposal. That holds even if openraft believes that this node
+//! leads. The check ends when all members have answered, or when a majority (this node included) has answered and the
+//! others have timed out (`admission_round`). It needs no leader and no log, so a whole cluster can start at once.
 //!
-//! A voter stops if its disk is below its floor. A node also stops whenever it learns of a newer generation, which
-//! means that `hafen recover` has run on another node. In both cases it records the reason on disk. After that its log
-//! is only read, to find out what this node ran.
+//! A voter stops if its disk contains less than it has acknowledged. A node also stops whenever it learns of a newer
+//! generation, which means that `hafen recover` has run on another node. In both cases it records the reason on disk.
+//! After that its log is only read, to find out what this node ran.
 //!
-//! A floor from before this machine joined belongs to a previous machine of the same name. A member that missed the
-//! replacement still knows that floor. It does not stop this node, but this node refuses that member's requests until
-//! it has caught up.
+//! Acknowledgements from before this machine joined came from a previous machine of the same name. A member that missed
+//! the replacement still remembers them. They do not stop this node, but this node refuses that member's requests until
+//! its own log has caught up.
 
 use super::elections::ElectionControl;
 use super::error::{LogError, RaftRequestError};
@@ -31,8 +31,8 @@ use std::time::Duration;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-/// Timeout of one request that asks a member what this node has acknowledged. It allows for a slow start of the
-/// member's listener.
+/// Timeout of one request that asks a member which log entries this node has acknowledged. The timeout allows for a
+/// member that is just starting and has not opened its port yet.
 const FLOOR_QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// Pause before a member that has not answered is asked again.
 const FLOOR_QUERY_PAUSE: Duration = Duration::from_millis(100);
@@ -125,7 +125,7 @@ impl Admission {
         self.position().last.map_or(0, |last| last.index) >= self.joined_at.0
     }
 
-    /// Whether this node may send, vote and acknowledge.
+    /// Whether this node may send Raft requests, vote, and acknowledge log entries.
     pub(super) fn may_participate(&self) -> bool {
         self.elections.is_admitted() && self.store.halt_reason().is_none()
     }
@@ -139,7 +139,8 @@ impl Admission {
     }
 
     /// Stops this node for good, because another machine has joined under its name. The error carries this node's own
-    /// generation (recovery counter). A higher one would stop every member that learns of it.
+    /// generation (the number of recoveries), and not a higher one. Members stop when they see a higher generation, so
+    /// they would stop too.
     pub(super) async fn halt_as_replaced(&self) {
         if self.store.halt_reason().is_none() {
             let path = self.store.path().to_path_buf();
@@ -202,7 +203,8 @@ impl Admission {
             };
             let (peer, FloorReply { floor, had_recent_quorum }) = match reply {
                 Ok(Some(reply)) => reply,
-                // Every task ended without an answer: the cluster continued without this node, or the log is closing.
+                // All query tasks have ended, and too few members answered. Either `hafen recover` has continued the
+                // cluster without this node, or the log is closing.
                 Ok(None) => return,
                 Err(_) => continue,
             };
@@ -294,8 +296,9 @@ async fn query_member<T: Transport>(
     }
 }
 
-/// Decodes a [`FloorReply`]. Nodes of the previous release omit `had_recent_quorum`. It is taken as true for them,
-/// because they do not wait for silent members at their own start either.
+/// Decodes a [`FloorReply`]. Nodes of the previous release omit `had_recent_quorum`. The field is taken as true for
+/// such nodes, which selects the short wait for members that do not answer. That matches the previous release, which
+/// does not wait for those members at all.
 fn decode_floor_reply(bytes: &[u8]) -> Option<FloorReply> {
     if let Ok(reply) = postcard::from_bytes(bytes) {
         return Some(reply);

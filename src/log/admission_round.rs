@@ -1,7 +1,8 @@
 //! Decides how long a starting node waits for answers of the other members before it takes part.
 //!
-//! Input: the members, when each of them answered, and whether one of them had a quorum recently. Output: take part, or
-//! wait until a given time. Pure: time is an argument.
+//! The decision depends on which members have answered and when, and on whether any of them had a quorum recently. The
+//! result is either to take part in Raft now, or to wait until a given time. The module reads no clock: the current
+//! time is an argument.
 //!
 //! An operator may have run `hafen recover` on one member, and only that member knows it. So a starting node asks all
 //! members, not only a majority, and waits for those that do not answer. It waits longer if no member had a quorum
@@ -20,12 +21,13 @@ pub(super) const RUNNING_CLUSTER_TIMEOUT: Duration = Duration::from_secs(1);
 /// cluster proves its quorum often enough, because it commits an entry every 30 s.
 pub(super) const RECENT_QUORUM_WINDOW: Duration = Duration::from_secs(45);
 
-/// The members that a starting node waits for before it takes part.
+/// The members whose replies a starting node waits for before it takes part in Raft.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub enum AwaitedMembers {
     #[default]
     Nobody,
-    /// These voters have not replied, and the others are no majority. The node waits without a time limit.
+    /// These voters have not replied, and those that have replied are not a majority. The node waits without a time
+    /// limit.
     Majority(Vec<NodeId>),
     /// A majority has replied, but these members have not. An operator may have run `hafen recover` on one of them. The
     /// node waits at most for the given time.

@@ -7,15 +7,16 @@
 //! - the daemon allows it ([`RaftLog::allow_elections`](super::RaftLog::allow_elections));
 //! - the node is not in the pause after its last candidacy.
 //!
-//! The pause replaces the random election timeout of Raft (section 5.2), which must be drawn again for every election.
-//! openraft 0.9 draws the timeout only once, at the start, and checks it at fixed intervals. Two voters with similar
-//! timeouts would always stand at the same moment, and each would vote for itself. The cluster would then have no
-//! leader for as long as both run.
+//! The random pause after a candidacy replaces the random election timeout of Raft (section 5.2), which must be drawn
+//! again for every election. openraft 0.9 draws the timeout only once, at the start, and checks it at fixed intervals.
+//! Two voters with similar timeouts would always stand at the same moment, and each would vote for itself. The cluster
+//! would then have no leader for as long as both run.
 //!
-//! The last two conditions only affect availability. The first two are needed for safety. Before it is admitted, this
-//! node sends no requests and does not lead. A node that led before its restart is made leader of the same term again
-//! by openraft 0.9, immediately. If its disk had lost the last entries, it would give their indexes to new entries. A
-//! follower that still has the lost entries would then take them for the new ones.
+//! The last two conditions only affect availability. The first two are needed for safety. Until the other members have
+//! confirmed that its disk lost nothing, this node also sends no requests and does not lead. The reason is that
+//! openraft 0.9 immediately makes a restarted leader the leader of the same term again. If its disk had lost the last
+//! entries, it would reuse their indexes for new entries. A follower that still has the lost entries would then mistake
+//! them for the new ones.
 
 use super::raft::{LogConfig, Raft};
 use hafen_model::LogIndex;

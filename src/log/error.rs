@@ -127,8 +127,8 @@ pub enum RaftRequestError {
     TooLarge { limit: usize },
     #[error("the log of this node has stopped: {0}")]
     Stopped(String),
-    /// `hafen recover` has continued the cluster without this node. The sender of the request is left behind too,
-    /// because it has the same generation (recovery counter).
+    /// `hafen recover` has continued the cluster without this node. The sender of the request is excluded too, because
+    /// it has the same outdated generation (number of recoveries) as this node.
     #[error("the cluster goes on in generation {generation}, without this node")]
     LeftBehind { generation: u64 },
     #[error("this node has started and still asks the other voters what it acknowledged before")]

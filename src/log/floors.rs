@@ -1,14 +1,15 @@
-//! Records what each voter must have on its disk, to detect a disk that went back in time.
+//! Records what each voter must have on its disk, to detect a disk that has lost acknowledged data.
 //!
 //! Raft relies on one rule: what a voter once acknowledged stays on its disk. A disk that was restored from a backup,
 //! emptied, or lost its last writes breaks this rule silently. Its voter could vote twice in one term, or vote for a
-//! candidate that lacks committed entries. The disk itself shows no sign of this, because vote and log went back
-//! together. But the other voters know what this voter acknowledged.
+//! candidate that lacks committed entries. The disk itself shows no sign of this, because its vote and its log are
+//! equally old and so match each other. But the other voters know what this voter acknowledged.
 //!
-//! A [`LogFloor`] is the minimum that a voter must have on its disk. It is computed from the voter's own answers and,
-//! for a leader or candidate, from the requests that it sent. Every request carries all floors that its sender knows.
-//! Each voter writes them to disk with its next transaction, without an extra fsync. A voter compares its disk with its
-//! floor at every request, and asks the others for its floor when it starts (`admission`).
+//! A [`LogFloor`] is the log position that a voter has acknowledged, and so the minimum that it must have on its disk.
+//! This module calls that position the voter's floor. It is computed from the voter's own answers and, for a leader or
+//! candidate, from the requests that it sent. Every request carries all floors that its sender knows. Each voter writes
+//! them to disk with its next transaction, without an extra fsync. A voter compares its disk with its floor at every
+//! request, and asks the others for its floor when it starts (`admission`).
 //!
 //! Invariants: a floor is never above what is durable at that voter; a voter that lost nothing is never below its
 //! floor.
@@ -27,8 +28,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-/// The minimum that a voter must have on its disk, because it has acknowledged that much. It is called the voter's
-/// floor.
+/// The Raft term and log position that a voter has acknowledged. The voter must have at least that much on its disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub(super) struct LogFloor {
     /// The voter voted in this term, or followed a leader of this term.
@@ -73,7 +73,7 @@ impl LogFloor {
         [self.matched, self.committed].into_iter().all(|id| id.map_or(0, |id| id.index) < index.0)
     }
 
-    /// Whether a disk at this position is below the required minimum, so that it has lost data.
+    /// Whether the voter has acknowledged more than its disk contains at `position`. If so, the disk has lost data.
     pub(super) fn is_above(&self, position: &LogPosition) -> bool {
         position.term < self.term
             || position.last < self.committed
@@ -114,7 +114,8 @@ pub(super) struct FloorTracker(Arc<Mutex<FloorTrackerState>>);
 #[derive(Default)]
 struct FloorTrackerState {
     floors: LogFloors,
-    /// The Raft ids of the current voters. While they are not known yet (None), floors are accepted for any id.
+    /// The Raft ids of the current voters. While the voters are not known yet (None), acknowledged positions are
+    /// recorded for any id.
     voters: Option<BTreeSet<u64>>,
     /// Whether `floors` has changes that are not on disk yet.
     is_dirty: bool,
@@ -153,8 +154,8 @@ impl FloorTracker {
         }
     }
 
-    /// Sets the current voters, and forgets the floors of all other nodes. A removed voter may come back with an empty
-    /// disk.
+    /// Sets the current voters, and forgets what all other nodes have acknowledged. A removed voter may come back with
+    /// an empty disk, and that must not count as data loss.
     pub(super) fn set_voters(&self, voters: BTreeSet<u64>) {
         let mut tracker_state = self.lock();
         if tracker_state.voters.as_ref() != Some(&voters) {
@@ -165,13 +166,14 @@ impl FloorTracker {
         }
     }
 
-    /// The floors to write to disk, if any of them changed.
+    /// The acknowledged log positions of all voters, if any of them has changed since they were last written to disk.
     pub(super) fn unsaved(&self) -> Option<LogFloors> {
         let tracker_state = self.lock();
         if tracker_state.is_dirty { Some(tracker_state.floors.clone()) } else { None }
     }
 
-    /// Records that these floors are on disk. Floors that were raised in the meantime stay unsaved.
+    /// Records that these acknowledged positions were written to disk. If a position has advanced in the meantime, the
+    /// tracker still counts as unsaved.
     pub(super) fn mark_saved(&self, floors: &LogFloors) {
         let mut tracker_state = self.lock();
         tracker_state.is_dirty &= tracker_state.floors != *floors;

@@ -1,7 +1,8 @@
 //! The replicated log over embedded openraft.
 //!
-//! Answers: is this entry committed, and what is the agreed state? Input: commands, and the bytes of other nodes' RPCs.
-//! Output: the applied [`State`](hafen_state::State) after every batch, its events, and the current leader.
+//! The crate decides which entries are committed, and so what the agreed state is. It receives commands from the daemon
+//! and RPCs from other nodes. It publishes the [`State`](hafen_state::State) and the events after every batch of
+//! applied entries, and reports the current leader.
 //!
 //! Invariants:
 //! - this node fsyncs a vote, an entry or a snapshot before it acknowledges it;
@@ -15,7 +16,7 @@
 //! - no code triggers an election by hand, and a leader never accepts a follower whose log went back
 //!   (`loosen-follower-log-revert` stays off).
 //!
-//! Deliberately absent: sockets (see [`Transport`]), evidence and claims (`state`), the choice of voters (`daemon`).
+//! The crate has no sockets (see [`Transport`]). Evidence and claims are in `state`, and `daemon` chooses the voters.
 //!
 //! The disk of a voter can go back in time: it is restored from a backup, emptied, or loses its last writes. The other
 //! voters detect that. The node then stops, and must join under a new name. `floors` and `admission` describe the cases

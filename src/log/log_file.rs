@@ -1,16 +1,17 @@
-//! The redb file of the log: entries, vote, purge mark, identity.
+//! The redb database file of the log. It stores the entries, the vote, the id of the last purged entry, and the cluster
+//! and node to which the log belongs.
 //!
-//! Synchronous; `store` runs it on its own thread. Each write is one transaction, which is fsynced when the call
-//! returns. Every record carries a checksum over its key and bytes. Opening the file checks redb's pages and reads the
-//! whole log, so a flipped byte makes the opening fail and never shortens the log.
+//! All calls block, so `store` runs them on a separate thread. Each write is one transaction, which is fsynced when the
+//! call returns. Every record carries a checksum over its key and bytes. Opening the file checks redb's pages and reads
+//! the whole log, so a flipped byte makes the opening fail and never shortens the log.
 //!
 //! Everything that is read at the start is durable, because the file is copied to other disk blocks before it is
 //! opened. The reason: after a failed fsync the kernel shows the unwritten data as if it were written, even to the next
 //! process, and the next fsync reports success. A daemon that restarts after such an error would rely on data that is
 //! not on the disk.
 //!
-//! Not detected: the last transaction is damaged by the same crash that left the file unclean. redb then returns to the
-//! transaction before it, as after a torn write; the two cases look the same.
+//! One kind of damage is not detected: a crash leaves the file without a clean shutdown and also damages the last
+//! committed transaction. redb cannot tell that from an unfinished write, and returns to the previous transaction.
 
 use crate::error::LogError;
 use crate::floors::{FloorTracker, LogFloors};
@@ -191,7 +192,8 @@ impl LogFile {
         })
     }
 
-    /// Remembers how far the log is committed. Needs no fsync of its own: this node acknowledges nothing because of it.
+    /// Remembers how far the log is committed. The value is written with the next transaction. Losing it is harmless,
+    /// because no acknowledgement to the leader depends on it.
     pub(super) fn set_committed(&mut self, committed: Option<LogId>) {
         self.committed_dirty |= self.committed != committed;
         self.committed = committed;
@@ -231,7 +233,8 @@ impl LogFile {
         })
     }
 
-    /// Removes entries up to `upto`, and records that they existed.
+    /// Removes the entries up to `last_purged`, and stores that id, so that the missing entries are not taken for a
+    /// gap.
     pub(super) fn purge(&mut self, last_purged: LogId) -> Result<(), LogError> {
         let bytes = self.encode_meta(PURGED_KEY, &last_purged)?;
         self.write_transaction(|txn| {
@@ -247,7 +250,8 @@ impl LogFile {
         Ok(entries)
     }
 
-    /// Writes the commit index and the voters' floors, if they have unsaved changes. Called when the log is closed.
+    /// Writes the commit index and the log positions that the voters have acknowledged, if they have unsaved changes.
+    /// Called when the log is closed.
     pub(super) fn flush(&mut self) -> Result<(), LogError> {
         if self.committed_dirty || self.floors.unsaved().is_some() {
             self.write_transaction(|_| Ok(()))
@@ -302,8 +306,8 @@ impl LogFile {
             return Ok(None);
         }
         let lock = lock(&dir.join(LOCK_FILE))?;
-        // redb writes to a file whenever it opens or closes it. So first rewrite the file, as a normal start does, in
-        // case an earlier fsync failed.
+        // redb writes to a file whenever it opens or closes it. After a failed fsync, those writes could build on data
+        // that is only in the page cache. So first copy the file to new disk blocks, as a normal start does.
         rewrite_log_file(dir)?;
         catch_redb_panic(&path, || {
             let mut builder = Database::builder();
@@ -334,8 +338,8 @@ impl LogFile {
         })
     }
 
-    /// Commits `change` in one fsynced transaction, together with unsaved changes of the commit index and the voters'
-    /// floors.
+    /// Commits `change` in one fsynced transaction, together with unsaved changes of the commit index and of the log
+    /// positions that the voters have acknowledged.
     fn write_transaction(
         &mut self,
         change: impl FnOnce(&redb::WriteTransaction) -> Result<(), redb::Error>,
@@ -437,8 +441,8 @@ pub(super) fn sync_dir(dir: &Path) -> Result<(), LogError> {
     File::open(dir).and_then(|handle| handle.sync_all()).map_err(|error| LogError::from_io(dir, &error))
 }
 
-/// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites the remains of an earlier
-/// attempt.
+/// Replaces the log file by a copy of its readable content, and fsyncs the copy. Overwrites an unfinished copy from an
+/// earlier start.
 fn rewrite_log_file(dir: &Path) -> Result<(), LogError> {
     let copy_path = dir.join(COPY_FILE);
     if let Err(error) = replace_with_copy(&dir.join(LOG_FILE), &copy_path) {

@@ -159,7 +159,8 @@ impl<T: Transport> RaftLog<T> {
             replication.get(&id).copied().flatten().is_some_and(|matching| matching.index >= required_index)
         });
         match timeout(CHANGE_TIMEOUT, has_caught_up).await {
-            // Without replication this node does not lead, and the change itself will fail with that error.
+            // The wait also ends if this node no longer leads. The caller's membership change then fails with
+            // `NotLeader`.
             Ok(_) => Ok(()),
             Err(_) => Err(MembershipError::NotCaughtUp { name: name.clone() }),
         }
@@ -211,7 +212,8 @@ enum RemovedVoters {
 }
 
 /// Finishes changes of the voters that were interrupted in Raft's joint configuration. Runs until Raft ends, and acts
-/// only while this node leads. Without it, the cluster would need a majority of the old voters too, for ever.
+/// only while this node leads. Without this task, the cluster would stay in the joint configuration, and would always
+/// need a majority of the old voters too.
 pub(super) async fn finish_joint_memberships(
     raft: Raft,
     admission: Admission,

@@ -1,10 +1,10 @@
 //! RPCs between the nodes of the log, over a [`Transport`] that the caller provides.
 //!
 //! A request is one frame with four parts: a format byte, an eight-byte hash of the cluster id and generation (see
-//! `recover`), the floors of all voters that the sender knows (see `floors`), and the request itself. The last two are
-//! encoded with postcard. This node sends Raft's own requests only after it was admitted (`admission`). A frame of
-//! another cluster, generation or format is refused without decoding it. An answer is plain postcard. This module never
-//! retries: Raft does, after a short back-off.
+//! `recover`), the log position that each voter has acknowledged as far as the sender knows (see `floors`), and the
+//! request itself. The last two are encoded with postcard. This node sends Raft's own requests only after the startup
+//! check of its disk has passed (`admission`). A frame of another cluster, generation or format is refused without
+//! decoding it. An answer is plain postcard. This module never retries: Raft does, after a short back-off.
 
 use super::admission::Admission;
 use super::error::RaftRequestError;
@@ -284,7 +284,8 @@ impl<T: Transport> RaftNetwork<TypeConfig> for RaftPeerConnection<T> {
         let request = SnapshotRequest { vote, meta: snapshot.meta, state: *snapshot.snapshot };
         tokio::select! {
             response = self.call(RpcKind::Snapshot, &request, SNAPSHOT_TIMEOUT) => {
-                // Do not return `Network`: Raft would retry it without a pause.
+                // Return `Unreachable`, not `StreamingError::Network`: after the latter, openraft would send the
+                // snapshot again without a pause.
                 let response: SnapshotResponse<u64> = response.map_err(StreamingError::Unreachable)?;
                 check_single_leader(&vote, &response.vote).map_err(|error| Unreachable::new(&error))?;
                 Ok(response)

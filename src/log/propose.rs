@@ -1,5 +1,5 @@
-//! Proposals: passed to the local Raft if this node leads, else to the leader. The call returns after this node has
-//! applied the entry.
+//! Proposes commands as log entries. A proposal goes to the local Raft if this node leads, and otherwise to the leader.
+//! The call returns after this node has applied the entry.
 //!
 //! `NoLeader` is returned only if the entry certainly never reached a log: it was not sent, or the leader refused it
 //! before writing it. Any later failure returns `Unknown`.
@@ -165,7 +165,8 @@ impl<T: Transport> RaftLog<T> {
         }
     }
 
-    /// Waits until another node leads. A leader that is cut off from the network cannot report that it was replaced.
+    /// Waits until a node other than `leader` leads. This ends the wait for a forwarded proposal early, because an old
+    /// leader that is cut off from the network never answers.
     async fn wait_for_other_leader(&self, leader: &NodeId) {
         let mut view_receiver = self.inner.view.subscribe();
         let other_leader =

@@ -5,8 +5,8 @@
 //! then on, even one that was not. This node leads as soon as it is started with the new identity. Nodes of the old
 //! generation can no longer talk to it. They can return with an empty data directory.
 //!
-//! It does not prove that the other nodes are off, and does not end their claims. The operator declares that they are
-//! off, and the caller commits that statement as evidence afterwards.
+//! The recovery does not prove that the other nodes are off, and does not end their claims. The operator declares that
+//! they are off, and the caller commits that statement as evidence afterwards.
 
 use super::error::LogError;
 use super::raft::LogIdentity;

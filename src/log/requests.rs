@@ -40,8 +40,9 @@ impl<T: Transport> RaftLog<T> {
                 let (floors, request) = inner.framing.unframe(kind, &body)?;
                 self.handle_snapshot(&floors, request).await
             }
-            // Ignore what the sender knows about the voters' disks. It may have been away for a while. Its data may
-            // then describe a voter that was since removed and came back with an empty disk.
+            // Ignore the voters' acknowledged log positions that come with a forwarded proposal. The sender may have
+            // been disconnected for a while. It could then report the position of a voter that was since removed and
+            // came back with an empty disk.
             RpcKind::Forward => {
                 let (_, request) = inner.framing.unframe(kind, &body)?;
                 encode_response(&self.handle_forwarded(request).await)
@@ -87,9 +88,9 @@ impl<T: Transport> RaftLog<T> {
         }
         let vote = request.vote;
         let response = self.inner.raft.vote(request).await.map_err(|error| self.stopped_error(&error))?;
-        // Record the candidate's term as its required minimum only if this node grants the vote. A candidate without
-        // votes leads nobody, so it does no harm if its disk loses that term. Also, a rejected candidate may be a
-        // cloned virtual machine, whose term must not make the original look as if it had lost data.
+        // Record that the candidate must have this term on its disk, but only if this node grants the vote. A candidate
+        // without votes leads nobody, so it does no harm if its disk loses that term. Also, a rejected candidate may be
+        // a cloned virtual machine, whose term must not make the original look as if it had lost data.
         if response.vote_granted
             && let Some(candidate) = vote.leader_id().voted_for()
         {

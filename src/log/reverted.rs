@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::sync::watch;
 
-/// Timeout of one request.
+/// Timeout for sending the report of a data loss to one peer.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A node's report that its disk lost data or was restored from a backup.

@@ -4,8 +4,8 @@
 //! the runtime. openraft 0.9 waits for each append before it continues; this module does not try to hide that delay.
 //! Reads of recent entries come from memory; reads of older entries queue behind the writes.
 //!
-//! Entries are purged only after a durable snapshot contains them, and later writes wait for that. This wait is needed
-//! because Raft installs a snapshot from its leader in one task and purges the log from another.
+//! Entries are purged only after a durable snapshot contains them, and later writes wait behind the purge. This wait is
+//! needed because Raft installs a snapshot from its leader in one task and purges the log from another.
 //!
 //! The first error stops the node: [`HaltSignal`] keeps it, every later write fails with it, and Raft shuts down.
 
@@ -270,8 +270,8 @@ impl RaftLogStore {
             if let Err(error) = log_file.retire(&reason) {
                 tracing::error!(%error, "it could not be written down that this log must not be used again");
             }
-            // Halt inside the queued job. If two callers retire the log at once, the same reason is then both written
-            // to disk and reported.
+            // Set the halt reason in the same queued job that writes it to disk. If two callers stop the log at once,
+            // the second job is skipped, so the reported reason is the one on disk.
             job_halt.set(&reason);
             Ok(())
         };

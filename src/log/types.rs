@@ -61,7 +61,7 @@ pub(super) fn short_digest(parts: &[&[u8]]) -> [u8; 8] {
     std::array::from_fn(|index| digest[index])
 }
 
-/// The content of a client write: an encoded entry.
+/// The application data of one Raft log entry: a list of commands in encoded form.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct LogProposal {
     /// If set, the entry's commands are refused unless it was appended in this Raft term. Used for commands that depend

@@ -1,4 +1,4 @@
-//! Checks of the requests of other nodes, made before openraft sees them. Pure.
+//! Checks the requests of other nodes before openraft sees them. The checks have no side effects.
 //!
 //! openraft trusts its peers. It panics on a request that no correct member sends, for example one from a leader of a
 //! forked log, and that would end the daemon of a healthy node. No check refuses a request of a correct member.
@@ -84,7 +84,8 @@ impl RequestValidator {
         if term > vote.leader_id().term || index >= MAX_COUNTER {
             return Err(ImplausibleRequest::OutOfSequence);
         }
-        // An outdated leader may have any entries. Raft refuses it, and that answer makes it step down.
+        // A leader of an older term may have any entries, so they are not checked. Raft rejects its request, and the
+        // rejection makes that leader step down.
         if vote.leader_id().term < self.vote.leader_id().term {
             return Ok(());
         }

@@ -1,7 +1,7 @@
 //! Alarms: broken invariants and contradictions that an operator must see, and when each of them is over.
 //!
-//! An alarm ends when its cause is over, if the state shows that, or when an operator acknowledges it. It stays in the
-//! state and in the events.
+//! An alarm ends when the state shows that its cause is over, or when an operator acknowledges it. An ended alarm stays
+//! in the state and in the events.
 
 use super::apply::ApplyContext;
 use super::{EventKind, Refusal, SECTIONS_LEVEL, State};

@@ -32,8 +32,9 @@ impl State {
             return Ok(());
         } else {
             self.now_ms = self.now_ms.saturating_add(elapsed_ms);
-            // Only ordinary ticks extend the time up to which replicas are known to be in sync. A new leader's first
-            // tick does not: after `hafen recover`, it may cover a period that is missing from this log.
+            // Record that the replicas that are in sync have all writes up to now. A new leader's first tick skips this
+            // step. After `hafen recover`, that tick may jump over a period whose log entries were lost, and in which a
+            // replica may have fallen behind.
             self.record_current_replicas();
         }
         self.set_trial_deadline();
@@ -75,7 +76,8 @@ impl State {
         Some(record.last_failure_ms.saturating_add(timeout_ms))
     }
 
-    /// When something expires next, so that the leader ticks only when that is necessary.
+    /// The next time at which an override, a fencing attempt, a failure, a retry pause or a trial expires. The leader
+    /// uses it to propose a `Tick` only when one is needed.
     pub fn next_expiry_ms(&self) -> Option<u64> {
         let mut expiry_times_ms = Vec::new();
         for override_ in self.overrides.values() {

@@ -84,7 +84,8 @@ pub enum Command {
         boot: BootId,
         number: u64,
     },
-    /// A boot that was proven off is still alive: it has answered a heartbeat that was sent after the proof.
+    /// A machine that counted as switched off is still running the same boot. It has answered a heartbeat that was sent
+    /// after the evidence was recorded.
     Contradiction {
         leader: Incarnation,
         node: NodeId,
@@ -246,12 +247,12 @@ pub enum Command {
         by: String,
         reason: String,
     },
-    /// A node is about to perform an operation on a replica of a clone with `notify`. This command and all that follow
-    /// need at least storage format 2 and feature level 2.
+    /// A node is about to perform an operation on a replica of a clone with `notify`. This variant and all variants
+    /// below it need at least storage format 2 and feature level 2.
     Announce(Announcement),
-    /// The agent of one replica was notified of an announced operation.
+    /// The agent of one replica has run its `notify` action for a pending clone notification.
     Notified(NoticeAnswer),
-    /// An announced operation will not take place.
+    /// Cancels the clone notification about an operation that will not take place.
     Withdraw {
         notice: Epoch,
         key: ClaimKey,

@@ -10,8 +10,8 @@ use hafen_model::{ActionKind, NodeId, OpName, ResourceId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How many durations are stored for each action of a resource: enough to include a slow run, and few enough for every
-/// snapshot.
+/// How many durations are stored for each action of a resource: enough to include a slow run, and few enough to keep
+/// the snapshots of the Raft log small.
 const MAX_SAMPLES: usize = 5;
 
 /// How much longer than the agent's timeout a stop may plausibly take. A stop also includes the probe that confirms it

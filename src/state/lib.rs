@@ -1,8 +1,8 @@
 //! The replicated state machine: everything that the cluster has agreed on.
 //!
-//! This crate decides whether a command is allowed now, and computes the state after it. Input: a [`State`] and an
-//! [`Entry`] of the log. Output: the next state, an acceptance or a refusal of each command, and the [`Event`]s for
-//! operators.
+//! This crate decides whether a command is allowed now, and computes the state after it. It applies an [`Entry`] of the
+//! log to a [`State`]. The results are the next state, an acceptance or a refusal of each command, and the [`Event`]s
+//! for operators.
 //!
 //! Invariants (a test checks each of them):
 //! - the live claims of a resource never exceed its limits, except for claims on instances that a probe *found*
@@ -12,8 +12,8 @@
 //! - a boot that is proven off never joins again;
 //! - `apply` is total and deterministic: it never panics, and a refused command changes nothing.
 //!
-//! Deliberately absent: decisions about what should run where (`plan` makes them) and clocks (time comes in through
-//! `Tick`).
+//! This crate does not decide what should run where; `plan` does. It reads no clock either: time advances only through
+//! the `Tick` command.
 //!
 //! Modules:
 //! - `command` has the commands, `refusal` the reasons for refusing them, and `apply` applies one entry.
@@ -99,9 +99,10 @@ use std::sync::Arc;
 
 /// The highest feature level that this build can apply.
 ///
-/// - 2 adds notices of clones, reload in place, reports of commits and live migration.
-/// - 3 adds format 3, operations that were not run, condemned boots, distrusted devices, fence requests that name a
-///   boot, alarms that can be acknowledged, and files.
+/// - 2 adds clone notifications, reloads without a restart, commit statuses and live migration.
+/// - 3 adds storage format 3, reports of operations that were not run, fencing of nodes whose disk lost data, tracking
+///   of devices that wrongly reported "off", fence requests that name a boot, alarms that can be acknowledged, and file
+///   sets.
 /// - 4 adds format 4 and the rules of [`STRICT_LEVEL`].
 pub const FEATURE_LEVEL: u32 = 4;
 
@@ -127,7 +128,8 @@ pub struct State {
     /// never goes back. Expiry times and rules with dates are compared with it, so a date takes effect with the next
     /// `Tick`. Evidence that a boot is off never depends on it.
     pub now_ms: u64,
-    /// The last epoch that was issued. An epoch is a unique, increasing number that identifies a claim or a notice.
+    /// The last epoch that was issued. An epoch is a unique, increasing number that identifies a claim or a clone
+    /// notification.
     pub last_epoch: Epoch,
     pub target: Option<Target>,
     /// The target to which the cluster rolls back if the current one turns out to be bad. Its spec stays in `specs`.
@@ -204,7 +206,8 @@ pub struct State {
     /// device, and the string describes the incident. Stored since format 3.
     #[serde(skip)]
     pub distrusted_devices: BTreeMap<NodeId, BTreeMap<DeviceId, String>>,
-    /// Fencing devices that once wrongly reported "off", but are trusted again. Stored since format 3.
+    /// Fencing devices that once wrongly reported "off", but whose readings count as evidence again. Stored since
+    /// format 3.
     #[serde(skip)]
     pub previously_distrusted: BTreeSet<DeviceId>,
     /// The cluster-wide attributes that agents have set, by name. Stored since format 3.

@@ -55,7 +55,8 @@ impl State {
         }
         let Some(spec) = self.spec().cloned() else { return };
         let scope = &maintenance.scope;
-        // The maintenance of one node counts for all nodes, because people may have moved a service away from there.
+        // Discard the probe results of all nodes, even if only one node was in maintenance. People may have moved a
+        // service from that node to any other.
         self.probes.retain(|key, _| !scope_covers_resource(&spec, scope, &key.resource));
         self.refuse_earlier_probes(spec.resources.keys().filter(|name| scope_covers_resource(&spec, scope, name)));
         self.clear_maintenance_failures(&spec, maintenance);

@@ -186,8 +186,8 @@ impl State {
             .find(|override_| matches!(override_.kind, OverrideKind::Drain | OverrideKind::Shutdown))
     }
 
-    /// The digest of one fencing level, under which trust in it is stored. It covers the agents, targets and non-secret
-    /// parameters of its devices.
+    /// The digest of one fencing level. It is the key of the record that this level was tested or vouched for, and it
+    /// covers the agents, targets and non-secret parameters of its devices.
     pub fn fencing_level_digest(node: &NodeState, level: u32) -> Option<Digest> {
         let document = node.document.as_ref()?;
         let mut devices = Vec::new();

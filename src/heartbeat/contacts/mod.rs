@@ -1,17 +1,17 @@
 //! Records when each peer's heartbeats (beats) last arrived: at this node, and at the other nodes according to their
 //! reports.
 //!
-//! Input: verified beats and their arrival times. Output: [`HeartbeatContacts`], a snapshot that decisions are based
-//! on, and the list that this node sends to the others ([`HeartbeatTable::heard_entries`]). The module has no clock:
-//! every time is an argument, read from the boot clock.
+//! The module receives verified heartbeats with their arrival times. From them it builds [`HeartbeatContacts`], on
+//! which the daemon bases its decisions, and the list that this node sends to the others
+//! ([`HeartbeatTable::heard_entries`]). The module has no clock: every time is an argument, read from the boot clock.
 //!
-//! Invariants: a beat counts once per link, and never after a later beat of the same incarnation; beats of an older
-//! incarnation of a boot are refused. Several boots with the same node name are kept apart, because two at a time mean
-//! a cloned machine or a fence device that reported a false success. A boot is *proven* alive only if it echoed a
-//! sequence number of this daemon; it was then alive after that number was sent. Beats without an echo may be replayed
-//! recordings. Silence is counted from the end of this node's own last stall: while this node was suspended, it could
-//! not hear anybody. Deliberately absent: suspicion. This module reports which node is silent to which other node;
-//! `state` and the leader decide what follows.
+//! Invariants: a heartbeat counts once per link, and never after a later one from the same start of the peer's daemon
+//! (an incarnation). Heartbeats from an earlier start of that daemon in the same boot are refused. Several boots with
+//! the same node name are kept apart, because two at a time mean a cloned machine or a fence device that reported a
+//! false success. A boot is *proven* alive only if it echoed a sequence number of this daemon; it was then alive after
+//! that number was sent. Beats without an echo may be replayed recordings. Silence is counted from the end of this
+//! node's own last stall: while this node was suspended, it could not hear anybody. This module only reports which node
+//! misses the heartbeats of which other node. The crate `state` and the leader decide whether a node becomes suspect.
 
 use super::datagram::{HeardEntry, Heartbeat, HeartbeatRefusal, ReportedLogProgress};
 use hafen_model::planted::{Planted, planted};
@@ -24,13 +24,13 @@ mod tests;
 
 /// A link is down after this many missed beats in a row, plus [`SCHEDULING_TOLERANCE`].
 const MAX_MISSED_BEATS: u32 = 3;
-/// Tolerance for scheduling delays on busy machines, on both sides.
+/// Extra time that a heartbeat may be late, because a busy machine can delay the sending or the receiving thread.
 const SCHEDULING_TOLERANCE: Duration = Duration::from_millis(50);
 /// How many boots are tracked per node name: the current one, the previous one, and a few for cloned machines and
 /// replayed heartbeats.
 const MAX_BOOTS_PER_PEER: usize = 4;
-/// For how many of the most recent heartbeats the sending time is stored. An acknowledgement of an older heartbeat
-/// could not extend the watchdog lease anyway.
+/// For how many of the most recent heartbeats the sending time is stored. The watchdog lease counts from the sending
+/// time of an acknowledged heartbeat, so a lease based on an older heartbeat would already have expired.
 const MAX_SEND_TIMES: usize = 256;
 
 /// A snapshot of the heartbeats that this node has received from the others, taken at the time `as_of`.
@@ -109,8 +109,8 @@ pub struct PeerHeartbeatReport {
 }
 
 impl HeartbeatContact {
-    /// The peer's current boot: the one that echoed this node's newest heartbeat. Among equals, it is the one whose
-    /// heartbeat arrived last.
+    /// The peer's current boot: the one that echoed this node's newest heartbeat. If several boots echoed the same
+    /// number, it is the one whose heartbeat arrived last.
     pub fn current_boot(&self) -> Option<&BootContact> {
         self.boots.iter().max_by_key(|boot| (boot.echoed_seq, boot.last_heard))
     }
@@ -133,7 +133,7 @@ impl HeartbeatContacts {
         Some(self.silence_since(last_heard))
     }
 
-    /// The incarnation and sequence number of the newest heartbeat from each peer. A leader acknowledges these
+    /// The boot, daemon start and sequence number of the newest heartbeat from each peer. A leader acknowledges these
     /// heartbeats once a majority has confirmed its leadership.
     pub fn newest_beats(&self) -> BTreeMap<NodeId, (Incarnation, u64)> {
         let mut beats = BTreeMap::new();
@@ -216,8 +216,8 @@ pub struct HeartbeatTable {
     /// A gap of this length between two wake-ups means that this node was suspended.
     stall_threshold: Duration,
     was_stalled: bool,
-    /// The position at which the next list from [`HeartbeatTable::heard_entries`] begins. If the list does not fit into
-    /// one heartbeat, rotating it makes sure that every entry is sent eventually.
+    /// The peer with which the next heartbeat begins its list of peers ([`HeartbeatTable::heard_entries`]). The list
+    /// may not fit into one datagram, so its start rotates, and every peer is reported eventually.
     rotation_offset: usize,
     change_count: u64,
     /// The sequence numbers and sending times of the newest heartbeats.
@@ -289,14 +289,14 @@ impl HeartbeatTable {
         self.stall_threshold = stall_threshold;
     }
 
-    /// Call this when the thread wakes up, before it reads any input. Detects that this node was suspended.
+    /// Call this when the thread wakes up, before it reads any datagram. Detects that this node was suspended.
     pub fn begin_receive(&mut self, now: Duration) {
         // The thread wakes up at least once per interval, so a gap below two intervals is not a stall.
         let stall_threshold = self.stall_threshold.max(self.contacts.interval * 2);
         self.was_stalled |= now.saturating_sub(self.contacts.as_of) >= stall_threshold;
     }
 
-    /// Processes a verified beat that arrived at `now`. Call it between [`Self::begin_receive`] and
+    /// Processes a verified heartbeat that arrived at `now`. Call it between [`Self::begin_receive`] and
     /// [`Self::finish_receive`].
     pub fn accept(&mut self, beat: &Heartbeat, now: Duration) -> Result<(), HeartbeatRefusal> {
         let HeartbeatContacts { local_node, incarnation, last_sent_seq, peers, lease_start, .. } = &mut self.contacts;
@@ -317,8 +317,8 @@ impl HeartbeatTable {
         let freshness = contact.record_beat(beat, now)?;
         let boot = &mut contact.boots[0];
         let had_echoed = boot.echoed_seq.is_some();
-        // Ignore an echo of a sequence number that this node has not sent yet. It would make the peer look alive at a
-        // future time.
+        // The peer echoes the sequence number of the last heartbeat that it received from this node. Ignore a number
+        // that this node has not sent yet: it would later count as proof that the peer is alive.
         if let Some(echo) = beat.heard.iter().find(|heard_entry| heard_entry.node == *local_node)
             && echo.incarnation.as_ref() == Some(incarnation)
             && echo.seq <= *last_sent_seq
@@ -349,7 +349,7 @@ impl HeartbeatTable {
         *count = count.saturating_add(1);
     }
 
-    /// Call this after all input was read. Sets `as_of` to `now`.
+    /// Call this after all waiting datagrams were read. Sets `as_of` to `now`.
     pub fn finish_receive(&mut self, now: Duration) {
         self.contacts.as_of = now;
         if std::mem::take(&mut self.was_stalled) {
@@ -390,12 +390,12 @@ impl HeartbeatTable {
     }
 
     /// Sets the log progress that this node's heartbeats report from now on. Pass None while some node runs a version
-    /// that cannot read it.
+    /// that cannot read heartbeats with this field.
     pub fn set_log_progress(&mut self, progress: Option<LocalLogProgress>) {
         self.log_progress = progress;
     }
 
-    /// The log progress that a beat sent at `now` reports.
+    /// The log progress that a heartbeat sent at `now` reports.
     pub fn log_progress_at(&self, now: Duration, wall_ms: u64) -> Option<ReportedLogProgress> {
         Some(self.log_progress?.to_report(now, wall_ms))
     }

@@ -63,8 +63,8 @@ impl OpRecord {
         self.retry_ms = now_ms.saturating_add(pause_ms);
     }
 
-    /// Whether the node is banned only because a live migration to it failed. Such a ban is no reason to leave the
-    /// resource stopped.
+    /// Whether the node is banned only because a live migration to it failed. A normal start there may still work, so
+    /// the ban does not keep the resource stopped if no other node is left.
     pub fn is_migration_ban(&self) -> bool {
         self.start_failed && matches!(self.last_action, ActionKind::MigrateTo | ActionKind::Stop)
     }

@@ -64,7 +64,8 @@ impl State {
     /// too, and the stricter value wins.
     pub fn limits(&self, resource: &ResourceId) -> Option<ClaimLimits> {
         let target_definition = self.current_definition(resource).map(|(_, definition)| definition);
-        // Older hafen versions always apply the limits with which the running instances were started, too.
+        // Older hafen versions also enforce the limits under which the running instances were started. Keep that rule
+        // until all nodes are upgraded, so that all compute the same state.
         let prefers_git_limits = self.feature_level >= SECTIONS_LEVEL && !planted(Planted::OldLimitsCount);
         let mut limits = target_definition.map(|definition| ClaimLimits::from_definition(definition));
         for (_, claim) in self.claims_of(resource) {

@@ -134,8 +134,8 @@ impl State {
         Ok(())
     }
 
-    /// Refuses a claim on a renamed resource until all claims under its old name are gone. The old and the new instance
-    /// could use the same files or IP address.
+    /// Refuses a claim on a renamed resource until all claims under its old name are gone. Otherwise the old and the
+    /// new instance could run at the same time and use the same files or IP address.
     fn check_not_renamed(&self, key: &ClaimKey, new_definition: &InstanceDefinition) -> Result<(), Refusal> {
         for (other_key, claim) in &self.claims {
             if self.is_under_previous_name(other_key, claim, new_definition) {

@@ -1,4 +1,5 @@
-//! Notices: which replicas of a clone with `notify: true` must be notified of an operation, and which have answered.
+//! Clone notifications, called notices here: which replicas of a clone with `notify: true` must be notified of an
+//! operation, and which have answered.
 //!
 //! A node announces an operation (`Announce`), and every active replica answers (`Notified`). Then the operation runs,
 //! every active replica answers again, and the notice is deleted. After every accepted command,
@@ -118,7 +119,7 @@ impl State {
             .any(|definition| definition.clone.as_ref().is_some_and(|clone| clone.notify))
     }
 
-    /// The notice that announced an operation, as long as the operation is not over.
+    /// The pending clone notification about an operation, as long as the operation is not over.
     pub fn notice_of(&self, operation: ActionKind, key: &ClaimKey) -> Option<(Epoch, &Notice)> {
         for (notice_id, notice) in &self.notices {
             if notice.operation == operation && matches!(notice.members.get(key), Some(NoticeProgress::Pending(_))) {
@@ -192,8 +193,8 @@ impl State {
         Ok(())
     }
 
-    /// Whether an operation may be announced: it matches the assignment and the claims, and has no notice yet. This
-    /// check bounds the number of notices.
+    /// Whether a node may request a clone notification for an operation. The operation must match the assignment and
+    /// the claims, and must have no notification yet. This check limits the number of pending notifications.
     fn may_announce(&self, operation: ActionKind, key: &ClaimKey) -> bool {
         if self.notice_of(operation, key).is_some() {
             return false;
@@ -221,7 +222,8 @@ impl State {
             }
             planned.push((ActionKind::Stop, key.clone()));
             for &(operation, _) in &planned {
-                // An announced stop already has a notice, which notifies the other replicas when the claim ends.
+                // If a notification about this stop is already pending, it reaches the other replicas when the claim
+                // ends. No second one is needed.
                 if operation == ActionKind::Stop && self.notice_of(operation, key).is_some() {
                     continue;
                 }
@@ -262,7 +264,7 @@ impl State {
         Ok(())
     }
 
-    /// Removes an announced operation that will not take place.
+    /// Removes an operation that will not take place from its pending clone notification.
     pub(crate) fn apply_withdraw(
         &mut self,
         notice_id: Epoch,
@@ -278,9 +280,9 @@ impl State {
         Ok(())
     }
 
-    /// Updates the notices from the claims. Called after every accepted command.
+    /// Updates the pending clone notifications from the current claims. Called after every accepted command.
     pub(crate) fn update_notices(&mut self) {
-        // There are usually no notices.
+        // Usually no notification is pending.
         if self.notices.is_empty() {
             return;
         }
@@ -289,7 +291,8 @@ impl State {
         self.notices = notices;
     }
 
-    /// Updates one notice from the claims. Returns false if the notice is finished and can be deleted.
+    /// Updates one clone notification from the current claims. Returns false if the notification is finished and can be
+    /// deleted.
     fn update_notice(&self, notice: &mut Notice) -> bool {
         let operation = notice.operation;
         // No replica is notified during a maintenance, so a start or promotion must be announced again afterwards.

@@ -1,6 +1,7 @@
 //! Reports of operations under a claim, and how they change the claim.
 //!
-//! Input: the result of an operation, with the claim that it belongs to. Output: the claim's next phase or its failure.
+//! A node reports the result of an operation and names the claim under which it ran. The report moves the claim to its
+//! next phase, or records a failure.
 //!
 //! Invariants:
 //! - a result is ignored if the operation began before the last change of the claim;
@@ -89,8 +90,8 @@ impl State {
                 claim.role = Role::Unpromoted;
                 ctx.emit_claim_event(EventKind::Demoted, key, format!("{key} demoted in {duration_ms} ms"));
             }
-            // The instance is promoted although the cluster did not promote it. The claim must say so, because the plan
-            // has to know.
+            // The instance is promoted although the cluster did not promote it. Record that role in the claim, because
+            // the planner reads the current role from there.
             ActionKind::Monitor | ActionKind::Probe => {
                 if report.reading == Some(MonitorResult::RunningPromoted) && claim.role == Role::Unpromoted {
                     claim.role = Role::Promoted;

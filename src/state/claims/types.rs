@@ -43,8 +43,8 @@ pub struct Claim {
     /// The index of the last log entry that changed this claim. Reports of operations that began earlier are refused.
     pub changed_at: LogIndex,
     pub since_ms: u64,
-    /// The instances that had to run before this claim was granted. This instance stops before them, even if git has
-    /// deleted all of them.
+    /// The instances that had to run before this claim was granted. This instance must stop before them, even if a
+    /// commit has removed their manifests.
     pub after: Vec<InstanceId>,
     /// A probe found this instance running without a claim. If its stop fails, the claim is blocked, and the node is
     /// not fenced.
@@ -64,11 +64,11 @@ pub enum Phase {
     Stopping,
     /// The agent moves the instance to the node whose claim is `MigratingFrom`.
     MigratingTo,
-    /// The node is the target of a migration: it waits for the instance, or runs `migrate_from`.
+    /// The node is the destination of a migration: it waits for the instance, or runs `migrate_from`.
     MigratingFrom,
     /// The agent applies changed parameters while the instance runs.
     Reloading,
-    /// `migrate_to` has succeeded on this node. The target node runs `migrate_from` next.
+    /// `migrate_to` has succeeded on this node. The destination node runs `migrate_from` next.
     Migrated,
 }
 

@@ -85,8 +85,9 @@ impl State {
     }
 
     /// Whether the claims of the surviving node are certainly still valid, although its log may lack the newest
-    /// entries. If the node had been fenced, it would have a new boot, and the daemon records that before it recovers.
-    /// But a watchdog lease or `assumeOff` can end claims without a reboot.
+    /// entries. Fencing cannot have ended the claims unnoticed: the node would have a new boot, and the daemon records
+    /// a new boot before it recovers. But an expired watchdog lease or `assumeOff` can end claims without a reboot, so
+    /// with either setting the claims are uncertain.
     pub(crate) fn are_claims_still_valid(&self, surviving_node: &NodeId) -> bool {
         !self.is_leased(surviving_node) && self.spec().is_none_or(|spec| spec.cluster.fencing.assume_off.is_none())
     }

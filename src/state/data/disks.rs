@@ -57,11 +57,11 @@ pub struct DiskReplicaBehind {
     #[serde(rename = "note")]
     pub noted_at: LogIndex,
     pub since_ms: u64,
-    /// The node may have been restored from a backup. DRBD would not notice that, so the disk replica must be
-    /// recreated.
+    /// True if the node may have been restored from a backup. DRBD would not notice that the data is old, so the disk
+    /// replica must be recreated.
     pub doubted: bool,
-    /// True if this record does not prove that the other disk replica is current. Only a node that writes to the other
-    /// replica can prove that.
+    /// True if the other replica of the DRBD pair may be outdated too. The other replica is known to be current only if
+    /// a node that writes to it has set this mark.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub unproven: bool,
 }
@@ -154,8 +154,9 @@ impl DiskCommand {
     }
 }
 
-/// A node's report about a disk. A node sends `Fills`, `Wipes` and `Destroys` before it acts, and acts only if the
-/// report is accepted. Its own view of the cluster state may be outdated.
+/// A node's report about a disk. A node sends `Fills`, `Wipes` and `Destroys` before it overwrites or deletes data, and
+/// continues only if the report is accepted. This is needed because the node's own copy of the cluster state may be
+/// outdated.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum DiskReport {
     /// The node is creating the disk, and has written `percent` of its initial image.

@@ -323,9 +323,10 @@ impl State {
     }
 
     /// Whether the instance on this node lets the next instance load changed files. Normally it must be healthy, and
-    /// its own files must not be on trial.
+    /// must have finished the trial period of its own new files.
     fn allows_next_file_update(&self, spec: &Spec, resource: &ResourceId, id: &FileSetId, node: &NodeId) -> bool {
-        // A replica that cannot rejoin must not block the update: the primary may need the new files to let it rejoin.
+        // A replica that still has to run its `rejoin` command must not block the update. That command may succeed only
+        // after the primary has loaded the new files.
         if spec.files.of_resource(resource).is_some_and(|file_set| self.needs_rejoin(file_set, resource, node)) {
             return true;
         }

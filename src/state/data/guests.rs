@@ -1,4 +1,5 @@
-//! Guests: what each one was started with, and the rules that they add to claims, commits and maintenance.
+//! Records the settings with which each guest was started. Also refuses the claims, commits and maintenance overrides
+//! that would harm a guest or its disks.
 
 use crate::apply::ApplyContext;
 use crate::maintenance::{is_unmanaged, scope_covers};

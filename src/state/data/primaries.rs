@@ -4,12 +4,12 @@
 //! Invariants:
 //! - once a replica was promoted, no other is promoted before it has caught up with that one, unless an operator
 //!   accepts the loss;
-//! - while the primary serves, a replica is in sync only as long as the cluster keeps learning that it is;
+//! - while the primary runs, a replica counts as in sync only as long as its `promoteIf` keeps succeeding;
 //! - a node that may have writes which the primary lacks runs no `rejoin` before an operator allows it.
 //!
 //! `promoteIf` also fails when the primary has just died, which is exactly when its last success is needed. So a
-//! failure at first only puts the replica in doubt. The replica counts as out of sync once a later monitor shows that
-//! the primary was still running.
+//! failure at first only marks the replica as possibly out of sync (a doubt). The replica counts as out of sync once a
+//! later monitor shows that the primary was still running.
 
 use crate::apply::ApplyContext;
 use crate::{Claim, ClaimKey, EventKind, OpReport, Phase, Refusal, STRICT_LEVEL, State};
@@ -39,8 +39,8 @@ pub struct PrimaryRecord {
     pub in_sync: BTreeSet<NodeId>,
     /// The nodes whose replica is set up to follow the current primary, so that it need not run `rejoin`.
     pub joined: BTreeSet<NodeId>,
-    /// For each replica that may be out of sync, the index of the log entry that raised the doubt. Only a successful
-    /// `promoteIf` that began after that entry ends the doubt.
+    /// For each replica that may be out of sync, the index of the log entry that marked it so. Only a successful
+    /// `promoteIf` that began after that entry removes the mark.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub doubted_at: BTreeMap<NodeId, LogIndex>,
     /// Until when each node is known to have all writes, in ms since 1970.
@@ -76,8 +76,8 @@ impl PrimaryRecord {
         self.node.is_none() && self.in_sync.is_empty()
     }
 
-    /// The replicas that still count as in sync but may not be, each with the index of the log entry that raised the
-    /// doubt.
+    /// The replicas that still count as in sync but may not be, each with the index of the log entry that marked it as
+    /// possibly out of sync.
     fn unresolved_doubts(&self) -> impl Iterator<Item = (&NodeId, LogIndex)> {
         self.doubted_at
             .iter()
@@ -206,7 +206,8 @@ impl State {
     }
 
     /// Tells whether the primary with this claim should be monitored now, because a replica may be out of sync. Returns
-    /// the log index of the oldest such doubt. A monitor that finds the primary alive confirms the doubt.
+    /// the index of the oldest log entry that marked a replica so. If a later monitor finds the primary alive, the
+    /// replica's `promoteIf` did not fail because the primary had died, so the replica is really out of sync.
     pub fn oldest_sync_doubt(&self, key: &ClaimKey) -> Option<LogIndex> {
         let resource = &key.instance.resource;
         let oldest_doubt_index =
@@ -293,8 +294,9 @@ impl State {
         }
     }
 
-    /// Records the result of a `promoteIf`. It is accepted only if the same primary has served since the check began,
-    /// so the last result stays valid when that primary is lost.
+    /// Records the result of a `promoteIf`. The result is accepted only if the same primary has been running since the
+    /// check began. So checks that fail after the loss of the primary cannot overwrite the last result from before that
+    /// loss.
     pub(crate) fn apply_in_sync(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -407,7 +409,8 @@ impl State {
         false
     }
 
-    /// Notes that the primaries, and the replicas that are in sync with them, have all writes up to about now.
+    /// Advances `current_until_ms`, the time up to which a node is known to have all writes, for each running primary
+    /// and the replicas that are in sync with it.
     pub(crate) fn record_current_replicas(&mut self) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -431,8 +434,8 @@ impl State {
         now_ms.saturating_sub(SyncCheckTiming::for_resource(&definition.resource).max_age().as_millis() as u64)
     }
 
-    /// Adapts the records of primaries to a new target. If the target no longer checks something, for example because
-    /// `promoteIf` was removed, the record forgets it.
+    /// Adapts the records of primaries to a new target. A record forgets the facts that the cluster no longer checks.
+    /// For example, it forgets which replicas are in sync if `promoteIf` was removed.
     pub(crate) fn reconcile_primaries(&mut self, spec: &Spec) {
         if self.feature_level < STRICT_LEVEL {
             // A resource that was removed from git keeps its record, because it may be added again with its data.

@@ -11,8 +11,8 @@
 //! - the result of sending an older status changes nothing about a newer one;
 //! - the number of statuses and their length are bounded, whatever is proposed.
 //!
-//! Deliberately absent: which statuses there are (`reconcile`) and how they are sent (`forge`). Nothing else in the
-//! cluster depends on this module.
+//! The crate `reconcile` decides which statuses to set, and `forge` sends them. Nothing else in the cluster depends on
+//! this module.
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{EventKind, Refusal, State};

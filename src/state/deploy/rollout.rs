@@ -5,14 +5,15 @@
 //! back to the last good target. The bad commit is then held: the same manifests are refused until an operator releases
 //! them. The `main` branch in git is not changed, because that would rewrite people's history.
 //!
-//! Input: commands → output: [`Rollout`], and possibly another target.
+//! The commands of this module update [`Rollout`], and a rollback also replaces the target.
 //!
 //! Invariants:
 //! - the cluster rolls back only to a target that was good. Its spec is in the state, so no git is needed;
 //! - one rollback never causes another;
 //! - the cluster never rolls back to a target that was on trial and was not confirmed, or that never took effect.
 //!
-//! Deliberately absent: what healthy means (`reconcile` asks the leader's plan), and git (`daemon`).
+//! This module does not decide whether the cluster is healthy (`reconcile` does, from the leader's plan), and it does
+//! not access git (`daemon` does).
 
 use super::target::AcceptedTarget;
 use crate::apply::ApplyContext;
@@ -40,8 +41,8 @@ pub struct Rollout {
     /// the target is not blamed for them. This field and those below are stored separately, by `storage::sections`.
     #[serde(skip)]
     pub untried: Option<BTreeSet<ResourceId>>,
-    /// True while the deadline of the trial still has to be set. The next `Tick` sets it, because only the leader's
-    /// clock is trusted.
+    /// True while the deadline of the trial still has to be set. The next `Tick` sets it, because a `Tick` brings the
+    /// cluster's shared clock up to date, and the clock of the node that received the push may be wrong.
     #[serde(skip)]
     pub deadline_pending: bool,
     /// Resources that a probe found already running, and that the last good target does not have. A rollback must not
@@ -226,7 +227,7 @@ impl State {
         }
         let is_strict = self.feature_level >= STRICT_LEVEL;
         self.rollout.untried = if is_strict && !is_rollback { Some(excused_resources.clone()) } else { None };
-        // Older hafen versions cannot store a trial, so it needs a sufficient feature level.
+        // Older hafen versions cannot store a trial, so a trial begins only once all nodes are upgraded.
         if let Some(confirmation) = spec.cluster.confirmation
             && self.feature_level >= RELOAD_LEVEL
         {

@@ -91,7 +91,8 @@ impl State {
     }
 
     /// Invalidates the claim requests that nodes proposed under the previous target, because the new target may have
-    /// other ordering constraints. A request must name the index of its assignment, so changing that index is enough.
+    /// other ordering constraints. A request is granted only if it repeats the log index stored in its assignment. So
+    /// this function changes the index of every assignment that has no claim yet.
     fn refuse_earlier_claims(&mut self, index: LogIndex) {
         if self.feature_level < STRICT_LEVEL {
             return;
@@ -110,7 +111,8 @@ impl State {
         let is_strict = self.feature_level >= STRICT_LEVEL;
         for key in self.abandoned_claims(next_spec) {
             self.claims.remove(&key);
-            // The resource keeps running, and people may promote any of its replicas.
+            // The resource keeps running unmanaged, and people may promote any of its replicas. So forget which replica
+            // has the newest data.
             if is_strict && let Some(primary) = self.primaries.get_mut(&key.instance.resource) {
                 primary.distrust();
             }

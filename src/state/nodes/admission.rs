@@ -90,8 +90,9 @@ impl State {
         })
     }
 
-    /// Withdraws the admission of a node, so that another machine can take its name. The list of its ended boots stays.
-    /// The new machine has an empty disk, so the old one must be removed from the Raft voters before it joins.
+    /// Withdraws the admission of a node, so that another machine can take its name. The list of the node's ended boots
+    /// stays, so that none of them can join again. The new machine has an empty disk, so the old one must be removed
+    /// from the Raft voters before it joins.
     pub(crate) fn apply_vacate(&mut self, ctx: &mut ApplyContext<'_>, name: &NodeId) -> Result<(), Refusal> {
         if !self.is_node_name_vacant(name) {
             return Err(Refusal::NotAllowed { reason: format!("nothing proves that the machine of {name} is off") });

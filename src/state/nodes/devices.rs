@@ -1,4 +1,5 @@
-//! Fencing devices: the results of their scheduled checks, and which devices and fencing levels are trusted.
+//! Fencing devices: the results of their scheduled checks, and for which devices and fencing levels a reported "off"
+//! counts as evidence.
 
 use crate::apply::{ApplyContext, truncate};
 use crate::{
@@ -8,8 +9,8 @@ use crate::{
 use hafen_model::{BootId, DeviceId, Digest, Incarnation, NodeId};
 use std::collections::BTreeMap;
 
-/// The maximum length, in characters, of a device's error message and of an operator's reason for trusting a fencing
-/// level.
+/// The maximum length, in characters, of a device's error message and of an operator's reason for vouching that a
+/// fencing level works.
 const MAX_REASON_CHARS: usize = 300;
 
 impl State {
@@ -42,7 +43,7 @@ impl State {
     }
 
     /// Records the verdict of a node's check of a fencing device. Unlike [`State::apply_device_checked`], it can also
-    /// mark the device as distrusted, or as trusted again.
+    /// record that the device wrongly reports "off", or that it reports correctly again.
     pub(crate) fn apply_judge_device(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -61,7 +62,8 @@ impl State {
                 self.end_distrust(node_name, device);
                 format!("fencing device {device} is trusted by {node_name} again")
             }
-            // A distrusted device that stops answering stays distrusted.
+            // The device is already recorded as having wrongly reported "off". That record stays, even if the device
+            // now stops answering.
             DeviceVerdict::Unusable(_) | DeviceVerdict::Distrusted(_) if is_distrusted => {
                 return Err(Refusal::NothingToDo);
             }
@@ -95,8 +97,8 @@ impl State {
         Ok(reason)
     }
 
-    /// Records that the node `name` trusts a fencing device again. Also removes the distrust of absent nodes, because
-    /// they cannot check the device again themselves.
+    /// Removes the record of node `name` that a fencing device wrongly reported "off". Also removes such records of
+    /// nodes that are fenced or have left, because those nodes cannot check the device again themselves.
     fn end_distrust(&mut self, name: &NodeId, device: &DeviceId) {
         let absent_nodes: Vec<NodeId> = self.absent_distrusting_nodes(device).cloned().collect();
         for node in absent_nodes.iter().chain([name]) {
@@ -114,8 +116,8 @@ impl State {
         }
     }
 
-    /// Marks fencing devices as distrusted after they wrongly reported "off". The distrust is recorded under the
-    /// leader's node. It ends when a check by that node reports "on".
+    /// Records that these fencing devices wrongly reported "off", so that their readings no longer count as evidence.
+    /// The record is stored under the leader's node. It is removed when a device reports "on" in a check by that node.
     pub(crate) fn distrust_devices(
         &mut self,
         ctx: &ApplyContext<'_>,
@@ -134,8 +136,8 @@ impl State {
         }
     }
 
-    /// The nodes that distrust this fencing device but are fenced, have left or were removed. They cannot withdraw
-    /// their distrust themselves.
+    /// The nodes that saw this fencing device wrongly report "off", and that have since been fenced, left or been
+    /// removed. These nodes cannot check the device again to clear their report.
     pub fn absent_distrusting_nodes(&self, device: &DeviceId) -> impl Iterator<Item = &NodeId> {
         self.distrusted_devices
             .iter()
@@ -148,8 +150,8 @@ impl State {
         self.nodes.get(node_name).is_none_or(|node| matches!(node.membership, Membership::Fenced | Membership::Left))
     }
 
-    /// Forgets which fencing devices an absent node could not use. Devices that wrongly reported "off" stay recorded,
-    /// because that fault does not depend on the node that noticed it.
+    /// Forgets which fencing devices a node could not use, after the node was fenced or has left. Devices that wrongly
+    /// reported "off" stay recorded, because that fault does not depend on the node that noticed it.
     pub(crate) fn forget_unusable_devices(&mut self, name: &NodeId) {
         let distrusted_by_node = self.distrusted_devices.get(name);
         if let Some(node) = self.nodes.get_mut(name) {
@@ -189,8 +191,8 @@ impl State {
         is_alive && attempt.outcome == Some(FenceOutcome::Off)
     }
 
-    /// Whether the fencing level of this attempt is trusted. With `fencing.requireTested`, it must have been tested, or
-    /// an operator must have vouched for it.
+    /// Whether the fencing level of this attempt may provide evidence. With `fencing.requireTested`, the level must
+    /// have been tested, or an operator must have vouched for it.
     pub(super) fn is_fencing_level_trusted(&self, attempt: &FenceAttempt) -> bool {
         if !self.spec().is_some_and(|spec| spec.cluster.fencing.require_tested) {
             return true;
@@ -216,7 +218,7 @@ impl State {
                 reason: format!("level {level} of {node_name} has other devices by now"),
             });
         }
-        // Delete the trust in earlier versions of this fencing level, which had other devices or parameters.
+        // Delete the verifications of earlier versions of this fencing level, which had other devices or parameters.
         self.trust.retain(|key, _| !(&key.node == node_name && key.level == level));
         let reason = truncate(reason, MAX_REASON_CHARS);
         let text = format!("{actor} vouches for level {} of the fencing of {node_name}: {reason}", level + 1);
@@ -226,9 +228,9 @@ impl State {
         Ok(())
     }
 
-    /// Trusts the fencing levels that reported "off" for `previous_boot`, now that the node has really rebooted. Does
-    /// nothing if that boot sent heartbeats after it was reported off. In that case it is unknown whether any fencing
-    /// level worked.
+    /// Records that the fencing levels which reported "off" for `previous_boot` work, now that the node has really
+    /// rebooted. Does nothing if that boot sent heartbeats after it was reported off. In that case it is unknown
+    /// whether any fencing level worked.
     pub(super) fn trust_proven_levels(&mut self, ctx: &ApplyContext<'_>, node_name: &NodeId, previous_boot: &BootId) {
         if self.nodes.get(node_name).is_some_and(|node| node.contradicted_boots.contains(previous_boot)) {
             return;
@@ -258,8 +260,8 @@ impl State {
     }
 }
 
-/// The reason that is stored for a distrusted fencing device: it reported "off", but the boot sent heartbeats
-/// afterwards.
+/// The message that is stored for a fencing device that reported "off" for a node which then sent heartbeats from the
+/// same boot.
 pub(super) fn false_off_reason(node: &NodeId, boot: &BootId) -> String {
     format!("it read off, but boot {boot} of {node} lived on")
 }

@@ -153,7 +153,8 @@ impl State {
         }
         self.generation = generation;
         self.admitted.retain(|name, _| name == surviving_node);
-        // The operator wants this node to continue, and no other node is left to fence it.
+        // Drop any request to fence the surviving node. The operator wants it to continue, and no other node is left
+        // that could fence it.
         if self.feature_level >= SECTIONS_LEVEL {
             self.clear_fence_requests(surviving_node);
         }
@@ -175,7 +176,7 @@ impl State {
 
     /// Handles a boot that was proven off but is alive. Claims that were granted because of the false proof cannot be
     /// taken back. The node becomes suspect, so the cluster assumes that it may run any service. The fencing level that
-    /// wrongly reported "off" is no longer trusted, and the next one must be tried.
+    /// wrongly reported "off" no longer provides evidence, and the next level must be tried.
     pub(crate) fn apply_contradiction(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -212,8 +213,8 @@ impl State {
         Ok(())
     }
 
-    /// Marks a node for fencing because its disk lost data or was restored from a backup. Any service may be running on
-    /// it, whatever the log says about this boot.
+    /// Marks a node for fencing because its disk lost data or was restored from a backup. A restored virtual machine
+    /// may still run services from the time of the backup, so the claims in the log do not show what runs there.
     pub(crate) fn apply_condemn(
         &mut self,
         ctx: &mut ApplyContext<'_>,

@@ -54,8 +54,8 @@ impl State {
     /// Whether the cluster keeps its quorum if this node is fenced for a failed operation. If several nodes have such
     /// failures, they are fenced in the order of their names, as long as a quorum is left.
     pub fn may_fence_for_failure(&self, node: &NodeId) -> bool {
-        // The quorum rule does not apply to a state that was read from a JSON document. It is planned as Pacemaker
-        // would plan it.
+        // Skip the quorum check for a state that was read from a JSON document for offline planning. Such a plan should
+        // match Pacemaker's, which fences the node even if the quorum is lost.
         if self.feature_level < STRICT_LEVEL || !self.is_from_live_cluster() || planted(Planted::FailedStopLosesQuorum)
         {
             return true;

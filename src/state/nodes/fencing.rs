@@ -136,8 +136,9 @@ impl State {
         if condemned.boot == *current_boot { Some(condemned.reason.clone()) } else { None }
     }
 
-    /// Removes all requests to fence a node, from overrides and from failures. A node that plans without the cluster
-    /// calls this on a clone of the state. It cannot fence itself, and must not wait for another node to do so.
+    /// Removes all requests to fence a node, from overrides and from failures. A node that plans on its own, without
+    /// contact to the cluster, calls this on a copy of the state. Such a node cannot fence itself, and must not wait
+    /// for another node to do so.
     pub fn clear_fence_requests(&mut self, node: &NodeId) {
         self.remove_node_overrides(node, OverrideKind::is_fence);
         for (key, claim) in &mut self.claims {
@@ -303,8 +304,8 @@ impl State {
         let Some(attempt) = self.attempts.get_mut(&attempt_id) else {
             return Err(Refusal::NoAttempt { attempt: attempt_id });
         };
-        // The daemon that fenced the node may have restarted or be gone. Then its successor or the leader switches the
-        // node on.
+        // The daemon that ran the fence agent may have restarted or be gone. Then the restarted daemon or the leader
+        // switches the fenced node on.
         let is_leader = self.leader.as_ref().is_some_and(|leader| leader.incarnation == *executor);
         let is_successor = self.nodes.get(&attempt.executor_node).is_some_and(|node| node.incarnation == *executor);
         let may_report = attempt.executor == *executor || is_leader || is_successor;

@@ -127,8 +127,8 @@ impl State {
         let previous_incarnation = node.incarnation.clone();
         let had_left = node.membership == Membership::Left;
         self.end_attempts_run_by(ctx, &previous_incarnation);
-        // Do not compare with `==`: a machine that was admitted again has a different `BootId`, even if it has not
-        // rebooted.
+        // Do not compare with `==`: a `BootId` also contains a machine number, which changes when the machine is
+        // admitted again, even without a reboot.
         if previous_incarnation.boot.is_same_boot(&incarnation.boot) {
             return;
         }

@@ -1,20 +1,18 @@
 //! Watchdog fencing. A node holds a lease, which the leader renews by acknowledging its heartbeats. Once the lease has
 //! expired, the node has stopped its services or was reset by its watchdog, so its boot counts as over.
 //!
-//! Input: the watchdog reports of nodes, and the leader's statement that it waited. Output: the boot is proven off, or
-//! the reason why not.
+//! Each node reports its armed watchdog, and the leader states how long it has waited for a suspect node. From both,
+//! this module decides whether the node's boot is proven off, and gives the reason if it is not.
 //!
 //! Invariants:
 //! - a report counts only for the boot that made it;
 //! - a boot without a report, or whose lease is too short for its watchdog, is never proven off this way;
 //! - the leader's statement names one suspicion. If the node's heartbeats resumed in between, there is a new suspicion,
 //!   and the statement is refused;
-//! - the leader's statement names one suspicion. If the node was heard in between, there is a new suspicion, and the
-//!   statement is refused;
-//! - during maintenance time proves nothing. After it, time proves nothing until the node has reported its watchdog
+//! - an expired lease is no evidence during a maintenance, nor afterwards until the node has reported its watchdog
 //!   again.
 //!
-//! Deliberately absent: waiting. The leader counts the time, and before that it stops acknowledging heartbeats
+//! This module does not wait. The leader stops acknowledging the node's heartbeats and then measures the time
 //! (`reconcile::lease`).
 
 use super::evidence::BootEndEvidence;
@@ -29,7 +27,7 @@ use hafen_model::{
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Why the passing of time does not prove that a node is off. Events store its text.
+/// Why an expired watchdog lease does not prove that a node is off. The error message appears in events.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseEvidenceError {
     #[error("{node} has no level of fencing that is its watchdog alone")]

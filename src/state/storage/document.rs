@@ -8,10 +8,10 @@
 //! (`export`). A document without one is read together with manifests that the caller gives.
 //!
 //! Invariant: a document that is read together with the same spec gives the same state again, except for what no plan
-//! needs: specs and their uploads, tokens, admitted nodes, details of the leader, trust in devices, alarms, and
-//! statuses of commits.
+//! needs: specs and their uploads, tokens, admitted nodes, details of the leader, which fencing devices are known to
+//! work, alarms, and statuses of commits.
 //!
-//! Deliberately absent: reading and writing files. A state that was read from a document is no evidence, and no cluster
+//! This module does not read or write files. A state that was read from a document is no evidence, and no cluster
 //! accepts one.
 
 use super::export::TargetEntry;

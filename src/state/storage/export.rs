@@ -7,7 +7,7 @@
 //! Invariant: read together with the target's own manifests, the document gives the same state again, as far as a
 //! document can hold it.
 //!
-//! Deliberately absent: finding secrets whose names do not say that they are secrets.
+//! The export does not detect a secret whose parameter name does not mark it as one.
 
 use crate::deploy::upload::spec_to_chunks;
 use crate::{DiskRecord, DocumentError, FileReports, PrimaryRecord, State, StateDocument, Target};
@@ -80,7 +80,8 @@ pub struct TargetEntry {
 }
 
 impl TargetEntry {
-    /// Makes this the target of a state.
+    /// Makes the exported commit the target of `state`, and restores the records that were exported with it. Returns
+    /// its spec.
     pub(crate) fn insert_into(&self, state: &mut State) -> Spec {
         let spec = Spec {
             agents: self.agents.clone(),
@@ -108,7 +109,8 @@ impl TargetEntry {
 }
 
 impl StateDocument {
-    /// A state with its target, without secrets. `documents`: the documents of the target's manifests.
+    /// Exports a state with its target, and without secrets. `documents` lists the target's manifests as they are
+    /// written in git.
     ///
     /// # Errors
     ///
@@ -143,8 +145,8 @@ impl StateDocument {
         Ok(serde_json::from_value(document_json)?)
     }
 
-    /// Removes the ciphertext of encrypted secrets, because somebody could store it until a key leaks. The part that is
-    /// used to compare two secrets stays.
+    /// Removes the ciphertext of encrypted secrets, because somebody could keep the export and decrypt the secrets if a
+    /// key leaks later. The part that is used to compare two secrets stays.
     fn redact_encrypted_secrets(&mut self) {
         let mut secrets = Vec::new();
         for claim in &mut self.claims {

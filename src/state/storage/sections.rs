@@ -28,7 +28,8 @@ struct Section {
     json: Vec<u8>,
 }
 
-/// The stored form of the state's fields about distrusted boots, fencing devices and probes.
+/// The stored form of the state's records of nodes whose disk lost data, of fencing devices that wrongly reported
+/// "off", and of resources that must be probed again.
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 struct EvidenceSection {

@@ -1,8 +1,10 @@
-//! What happens when a move fails. A move is optional, so its failure must cost neither the service nor a node.
+//! What happens when a move fails. A move is optional, so its failure should neither take the service down nor get a
+//! node fenced.
 //!
 //! If `migrate_to` fails, the source node is probed. If the instance still runs there, the source's claim becomes
-//! `Running` again. The target's claim becomes `Stopping` and carries the failure, so that the target is cleaned up. If
-//! the instance does not run on the source, both nodes stop it and release their claims (see the parent module).
+//! `Running` again. The destination's claim becomes `Stopping` and carries the failure, so that the destination is
+//! cleaned up. If the instance does not run on the source, both nodes stop it and release their claims (see the parent
+//! module).
 //!
 //! Invariants:
 //! - an instance whose claim is not yet `Migrated` belongs to its source;
@@ -122,8 +124,8 @@ impl State {
         self.reprobe_since.insert(resource.clone(), self.index);
     }
 
-    /// Handles a failed `migrate_to`. The instance is banned from the target node, and no failure is counted for the
-    /// source node.
+    /// Handles a failed `migrate_to`. The instance is banned from the destination node, and no failure is counted for
+    /// the source node.
     fn handle_send_failure(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey, kind: FailureKind) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let text = FailureText { action: ActionKind::MigrateTo, outcome: "did not begin" }.format(key);
@@ -149,7 +151,8 @@ impl State {
             .claims_of(resource)
             .find(|(key, claim)| key.instance == source.instance && claim.phase == Phase::MigratingFrom)
             .map(|(key, _)| &key.node);
-        // If the target node has lost its claim, only the assignment or the operator's override still names that node.
+        // If the destination node has lost its claim, only the assignment or the operator's override still names that
+        // node.
         let assigned_node = self.assignment.get(&source.instance).map(|assignment| &assignment.to.node);
         let requested_node = self.requested_move_target(resource);
         [claimed_node, assigned_node, requested_node]
@@ -231,7 +234,7 @@ impl State {
     }
 
     /// Handles a failed migration whose instance still runs on the source node. The source's claim becomes `Running`
-    /// again, and the target node must stop whatever has arrived there.
+    /// again, and the destination node must stop whatever has arrived there.
     fn resume_on_source(&mut self, ctx: &mut ApplyContext<'_>, key: &ClaimKey) {
         let Some(claim) = self.claims.get_mut(key) else { return };
         let failure = claim.failure.take();
@@ -253,8 +256,8 @@ impl State {
                     Some(ClaimFailure { action: ActionKind::MigrateTo, fence: false, ..failure.clone() });
             }
         }
-        // The target node's claim is gone, so it is unknown which node the instance may have reached. All nodes must
-        // probe the resource again.
+        // The destination node's claim is gone, so it is unknown which node the instance may have reached. All nodes
+        // must probe the resource again.
         if !has_target_claim {
             self.require_reprobe(&key.instance.resource);
         }

@@ -1,22 +1,22 @@
 //! Live migration: one running instance has two claims, one on the node that it leaves (the source) and one on the node
-//! where it arrives (the target).
+//! where it arrives (the destination).
 //!
-//! The `Migrate` command makes the source's claim `MigratingTo` and grants the target a claim in `MigratingFrom`. The
-//! two claims count as one instance. First the source's agent sends the instance (`migrate_to`), then the target's
-//! agent receives it (`migrate_from`). Then the target's claim is `Running`. The source stops what is left, confirms
-//! that with a probe, and releases its claim.
+//! The `Migrate` command makes the source's claim `MigratingTo` and grants the destination a claim in `MigratingFrom`.
+//! The two claims count as one instance. First the source's agent sends the instance (`migrate_to`), then the
+//! destination's agent receives it (`migrate_from`). Then the destination's claim is `Running`. The source stops what
+//! is left, confirms that with a probe, and releases its claim.
 //!
 //! Invariants:
 //! - an instance never arrives on a node that has no claim on it;
-//! - the target's claim cannot be given up while the source may still send. The source may send even after its agent
-//!   has ended;
+//! - the destination's claim cannot be given up while the source may still send. The source may send even after its
+//!   agent has ended;
 //! - after a migration was given up, every node that the instance may have reached must report again that the resource
 //!   does not run there.
 //!
-//! If sending fails, or the target is lost in the meantime, the source is probed. An instance that still runs there
-//! stays there (see `failure`). Otherwise nobody knows where it is, so every node with a claim stops it and releases
-//! the claim. The source does so first, because its stop also ends the transfer. After that the instance is started
-//! again.
+//! If sending fails, or the destination is lost in the meantime, the source is probed. An instance that still runs
+//! there stays there (see `failure`). Otherwise nobody knows where it is, so every node with a claim stops it and
+//! releases the claim. The source does so first, because its stop also ends the transfer. After that the instance is
+//! started again.
 
 mod failure;
 
@@ -34,14 +34,14 @@ impl Phase {
         matches!(self, Self::MigratingTo | Self::Migrated)
     }
 
-    /// Whether this is a phase of a live migration, on the source node or on the target node.
+    /// Whether this is a phase of a live migration, on the source node or on the destination node.
     pub fn is_migrating(self) -> bool {
         self.is_migration_source() || self == Self::MigratingFrom
     }
 }
 
 impl State {
-    /// The source's and the target's claim of a migration that is under way and has not failed.
+    /// The source's and the destination's claim of a migration that is under way and has not failed.
     pub fn active_migration<'a>(&'a self, instance: &'a InstanceId) -> Option<(&'a ClaimKey, &'a ClaimKey)> {
         let mut source = None;
         let mut target = None;
@@ -63,7 +63,7 @@ impl State {
         source.zip(target)
     }
 
-    /// Whether `migrate_to` has succeeded on the source node, so that the target node can run `migrate_from`.
+    /// Whether `migrate_to` has succeeded on the source node, so that the destination node can run `migrate_from`.
     pub fn has_source_sent(&self, instance: &InstanceId) -> bool {
         self.active_migration(instance).is_some_and(|(source, _)| self.claims[source].phase == Phase::Migrated)
     }
@@ -86,7 +86,7 @@ impl State {
     }
 
     /// Starts a live migration of a running instance, as proposed by the node that runs it. This one command changes
-    /// the source node's claim and grants a claim to the target node.
+    /// the source node's claim and grants a claim to the destination node.
     pub(crate) fn apply_migrate(
         &mut self,
         ctx: &mut ApplyContext<'_>,
@@ -180,7 +180,7 @@ impl State {
             .map(|(_, claim)| claim)
     }
 
-    /// Makes the source node stop the remains of an instance that has arrived and runs on the target node.
+    /// Makes the source node stop the remains of an instance that has arrived and runs on the destination node.
     pub(crate) fn stop_migration_source(&mut self, ctx: &ApplyContext<'_>, target_key: &ClaimKey) {
         for claim in self.other_claims_mut(target_key) {
             if claim.phase.is_migration_source() {
@@ -190,7 +190,7 @@ impl State {
         }
     }
 
-    /// Copies the failure of a migration from one of its two claims (source or target) to the other.
+    /// Copies the failure of a migration from one of its two claims (source or destination) to the other.
     pub(crate) fn fail_migration_peer(
         &mut self,
         ctx: &ApplyContext<'_>,
@@ -210,9 +210,9 @@ impl State {
         }
     }
 
-    /// Refuses to end the target node's claim while the source node may still be sending the instance. The transfer can
-    /// outlive the agent that started it. It is over only when the source reports success, or a probe finds the
-    /// instance stopped there.
+    /// Refuses to end the destination node's claim while the source node may still be sending the instance. The
+    /// transfer can outlive the agent that started it. It is over only when the source reports success, or a probe
+    /// finds the instance stopped there.
     pub(crate) fn check_source_done_sending(&self, key: &ClaimKey, phase: Phase) -> Result<(), Refusal> {
         if phase != Phase::MigratingFrom {
             return Ok(());
@@ -232,9 +232,9 @@ impl State {
         Ok(())
     }
 
-    /// Deletes the probe results of the source and target node of an aborted migration, because they may be wrong now.
-    /// If the target's claim is already gone, nobody knows which node was the target. Then the results of all nodes are
-    /// deleted.
+    /// Deletes the probe results of the source and destination node of an aborted migration, because the results may be
+    /// wrong now. If the destination's claim is already gone, nobody knows which node was the destination. Then the
+    /// results of all nodes are deleted.
     pub(crate) fn invalidate_migration_probes(&mut self, key: &ClaimKey, phase: Phase) {
         let resource = &key.instance.resource;
         let other_claims =
